@@ -15,7 +15,7 @@ use crate::commands::{
 };
 use crate::context::{ContextChoice, ContextName, Target};
 use crate::failure::Failure;
-use crate::output::can_draw_progress;
+use crate::output::{can_draw_progress, printable};
 use crate::text::parse_duration;
 use crate::tls::TlsArgs;
 
@@ -203,7 +203,7 @@ impl Verbosity {
     pub(crate) fn status(self, message: &str) {
         if !self.quiet {
             // `eprintln` would panic if the terminal is closed.
-            let _ = writeln!(io::stderr(), "{message}");
+            let _ = writeln!(io::stderr(), "{}", printable(message.as_bytes()));
         }
     }
 

@@ -1,11 +1,14 @@
 //! Logs on standard error.
 
 use std::collections::VecDeque;
+use std::fmt;
 use std::io::{self, Write, stderr};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::filter::LevelFilter;
-use tracing_subscriber::fmt::MakeWriter;
+use tracing_subscriber::fmt::format::{DefaultFields, Writer};
+use tracing_subscriber::fmt::{FormatFields, MakeWriter};
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, Layer, Registry, reload};
@@ -13,7 +16,7 @@ use tracing_subscriber::{EnvFilter, Layer, Registry, reload};
 use crate::cli::Verbosity;
 use crate::config::settings::{LogFormat, ObservabilitySettings};
 use crate::failure::Failure;
-use crate::output::{stderr_has_color, stderr_is_terminal};
+use crate::output::{one_line, stderr_has_color, stderr_is_terminal};
 
 /// Target of the event "ready", which is logged at every log level.
 pub(crate) const READY: &str = "varve::ready";
@@ -87,7 +90,7 @@ pub(crate) fn start_server(settings: &ObservabilitySettings, verbosity: Verbosit
     let output = if json {
         output.json().flatten_event(true).boxed()
     } else {
-        output.with_ansi(stderr_has_color()).boxed()
+        output.fmt_fields(EscapedFields).with_ansi(stderr_has_color()).boxed()
     };
     let (filter, handle) = reload::Layer::new(filter);
     tracing_subscriber::registry().with(filter).with(output).init();
@@ -103,6 +106,7 @@ pub(crate) fn start_client(verbosity: Verbosity) {
     };
     tracing_subscriber::fmt()
         .with_env_filter(EnvFilter::new(filter))
+        .fmt_fields(EscapedFields)
         .with_writer(stderr)
         .with_ansi(stderr_has_color())
         // Otherwise, it reports a closed standard error with `eprintln`, which panics.
@@ -120,6 +124,18 @@ fn parse(level: &str) -> Result<EnvFilter, String> {
     let quiet = if level.eq_ignore_ascii_case("info") { QUIET_LIBRARIES } else { "" };
     EnvFilter::try_new(format!("{FALSE_ALARMS}{quiet}{level},{READY}=info"))
         .map_err(|error| format!("invalid filter {level:?}: {error}"))
+}
+
+/// Formats the message and the fields of an event as text, without control characters. They can contain names that a
+/// client has chosen.
+struct EscapedFields;
+
+impl<'a> FormatFields<'a> for EscapedFields {
+    fn format_fields<R: RecordFields>(&self, mut writer: Writer<'a>, fields: R) -> fmt::Result {
+        let mut text = String::new();
+        DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
+        writer.write_str(&one_line(&text))
+    }
 }
 
 /// Writes lines to standard error, and keeps the most recent ones.

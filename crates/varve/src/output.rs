@@ -1,4 +1,7 @@
 //! Standard output and standard error: output formats, tables, colors, and properties of the terminal.
+//!
+//! Records, names and error messages come from other people. Their control characters are escaped here before they
+//! reach a terminal, which would otherwise execute them.
 
 use std::io::{self, BufWriter, IsTerminal, StdoutLock, Write, stderr, stdin, stdout};
 use std::os::fd::AsFd;
@@ -67,6 +70,7 @@ pub(crate) fn table_or_json() -> impl TypedValueParser<Value = Format> {
 /// Buffered standard output. Call [`Output::flush`] before a command waits or ends.
 pub(crate) struct Output {
     buffer: BufWriter<StdoutLock<'static>>,
+    is_terminal: bool,
     has_color: bool,
 }
 
@@ -74,36 +78,53 @@ impl Output {
     /// Locks standard output.
     pub(crate) fn new() -> Self {
         let buffer = BufWriter::with_capacity(BUFFER_BYTES, stdout().lock());
-        Self { buffer, has_color: has_color(stdout().is_terminal()) }
+        let is_terminal = stdout().is_terminal();
+        Self { buffer, is_terminal, has_color: has_color(is_terminal) }
     }
 
     /// Clears the screen, so that the output replaces the previous one. Does nothing if standard output is not a
     /// terminal.
     pub(crate) fn clear_screen(&mut self) -> Result<(), Failure> {
-        match stdout().is_terminal() {
-            true => self.write(|out| out.write_all(CLEAR_SCREEN.as_bytes())),
-            false => Ok(()),
-        }
+        if self.is_terminal { self.write_unescaped(CLEAR_SCREEN.as_bytes()) } else { Ok(()) }
     }
 
-    /// Colors a text that begins with a state such as `healthy`.
-    pub(crate) fn colored_state(&self, text: &str) -> String {
+    /// Writes a line that begins with a state such as `healthy`, in the color of the state.
+    pub(crate) fn state_line(&mut self, text: &str) -> Result<(), Failure> {
         match state_color(text) {
-            Some(color) if self.has_color => colored(text, color),
-            _ => text.to_owned(),
+            Some(color) if self.has_color => self.colored_line(&colored(&one_line(text), color)),
+            _ => self.line(text),
         }
     }
 
-    /// Writes with a function.
+    /// Writes with a function. On a terminal, control characters other than line breaks and tabs are escaped. Files and
+    /// pipes get the bytes as they are.
     pub(crate) fn write(
         &mut self,
         write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
     ) -> Result<(), Failure> {
-        write(&mut self.buffer).map_err(|error| Failure::stdout(&error))
+        let written = match self.is_terminal {
+            true => write(&mut EscapingWriter(&mut self.buffer)),
+            false => write(&mut self.buffer),
+        };
+        written.map_err(|error| Failure::stdout(&error))
     }
 
+    /// Writes bytes that come from this program or from its command line, with their control characters.
+    pub(crate) fn write_unescaped(&mut self, bytes: &[u8]) -> Result<(), Failure> {
+        self.buffer.write_all(bytes).map_err(|error| Failure::stdout(&error))
+    }
+
+    /// Writes a line. On a terminal, all its control characters are escaped.
     pub(crate) fn line(&mut self, line: &str) -> Result<(), Failure> {
-        self.write(|out| writeln!(out, "{line}"))
+        match self.is_terminal {
+            true => self.write(|out| writeln!(out, "{}", one_line(line))),
+            false => self.write(|out| writeln!(out, "{line}")),
+        }
+    }
+
+    /// Writes a line with colors, whose text is already escaped.
+    fn colored_line(&mut self, line: &str) -> Result<(), Failure> {
+        self.write_unescaped(format!("{line}\n").as_bytes())
     }
 
     /// Writes an indented JSON document.
@@ -125,6 +146,20 @@ impl Output {
     /// Writes the buffered data.
     pub(crate) fn flush(&mut self) -> Result<(), Failure> {
         self.buffer.flush().map_err(|error| Failure::stdout(&error))
+    }
+}
+
+/// Applies [`printable`] to each write.
+struct EscapingWriter<W>(W);
+
+impl<W: Write> Write for EscapingWriter<W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.write_all(printable(bytes).as_bytes())?;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
     }
 }
 
@@ -177,7 +212,7 @@ impl Table {
     }
 
     pub(crate) fn write(&self, out: &mut Output) -> Result<(), Failure> {
-        self.lines(out.has_color).iter().try_for_each(|line| out.line(line))
+        self.lines(out.has_color).iter().try_for_each(|line| out.colored_line(line))
     }
 
     fn lines(&self, has_color: bool) -> Vec<String> {
@@ -298,11 +333,29 @@ pub(crate) fn print_error(message: &str, hint: Option<&str>) {
 
 /// Escapes control characters, so that text from elsewhere stays on one line and cannot control the terminal.
 pub(crate) fn one_line(text: &str) -> String {
-    let mut line = String::with_capacity(text.len());
-    for c in text.chars() {
-        if c.is_control() { line.extend(c.escape_default()) } else { line.push(c) }
+    escape(text.as_bytes(), &[])
+}
+
+/// Like [`one_line`], but keeps line breaks and tabs.
+pub(crate) fn printable(bytes: &[u8]) -> String {
+    escape(bytes, &['\n', '\t'])
+}
+
+/// Escapes the control characters that are not in `kept`, and bytes that are not UTF-8. Characters get the escapes of
+/// JSON, so that a JSON document stays valid.
+fn escape(bytes: &[u8], kept: &[char]) -> String {
+    let mut text = String::with_capacity(bytes.len());
+    for chunk in bytes.utf8_chunks() {
+        for c in chunk.valid().chars() {
+            match c {
+                _ if !c.is_control() || kept.contains(&c) => text.push(c),
+                '\n' | '\r' | '\t' => text.extend(c.escape_default()),
+                _ => text.push_str(&format!("\\u{:04x}", u32::from(c))),
+            }
+        }
+        text.extend(chunk.invalid().escape_ascii().map(char::from));
     }
-    line
+    text
 }
 
 #[cfg(test)]
@@ -335,6 +388,7 @@ mod tests {
 
     #[test]
     fn control_characters_are_escaped() {
-        assert_eq!(one_line("a\nb\u{1b}[2J\tü"), "a\\nb\\u{1b}[2J\\tü");
+        assert_eq!(one_line("a\nb\u{1b}[2J\tü"), "a\\nb\\u001b[2J\\tü");
+        assert_eq!(printable(b"a\n\tb\r\x7f\xc2\x9b\x9b\xc3\xbc"), "a\n\tb\\r\\u007f\\u009b\\x9bü");
     }
 }

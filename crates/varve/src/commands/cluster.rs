@@ -309,8 +309,8 @@ async fn info(args: InfoArgs) -> Result<(), Failure> {
         out.json(&info)?;
     } else {
         for (name, text) in info.lines() {
-            let text = if name == "health" { out.colored_state(&text) } else { text };
-            out.line(&format!("{name:<10}  {text}"))?;
+            out.write(|out| write!(out, "{name:<10}  "))?;
+            if name == "health" { out.state_line(&text)? } else { out.line(&text)? }
         }
     }
     out.flush()

@@ -139,7 +139,8 @@ fn names(read: impl AsyncFnOnce(&Client) -> Result<Vec<String>, ClientError>) ->
         names = read.map_err(|error| connection.failure("read the names", &error))?;
         Ok(())
     });
-    names.into_iter().map(CompletionCandidate::new).collect()
+    // The shell would write control characters to the terminal.
+    names.into_iter().filter(|name| !name.contains(char::is_control)).map(CompletionCandidate::new).collect()
 }
 
 /// The flags for the connection among the words of an unfinished command line.

@@ -40,7 +40,9 @@ partitions at the same time, including partitions that are added later. If the t
 continues with the first record of the new topic. The records of a partition are always in order.
 
 With --group, the command joins a consumer group. The group gives each partition to one of its members, and stores the offsets of the \
-records that were printed. A command that joins later continues there, and --from only applies to partitions without an offset.";
+records that were printed. A command that joins later continues there, and --from only applies to partitions without an offset.
+
+On a terminal, control characters and bytes that are not UTF-8 are shown as escapes. Files and pipes get the records unchanged.";
 
 /// Arguments of `consume`.
 #[derive(Debug, Args)]

@@ -52,8 +52,7 @@ pub(crate) async fn run(args: HealthArgs) -> Result<(), Failure> {
     if args.output == Format::Json {
         out.json(&health)?;
     } else {
-        let state = out.colored_state(if health.ready { "ready" } else { "not ready" });
-        out.line(&state)?;
+        out.state_line(if health.ready { "ready" } else { "not ready" })?;
         if !health.cluster_id.is_empty() {
             out.line(&format!("cluster {}", health.cluster_id))?;
         }

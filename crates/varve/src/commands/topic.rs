@@ -21,7 +21,9 @@ use crate::commands::watch::WatchArgs;
 use crate::config::settings::REPLICATION_FACTOR_MAX;
 use crate::failure::{Exit, Failure};
 use crate::output::Column::{Number, State, Text};
-use crate::output::{Format, Output, Table, any_format, is_interactive, print_error, table_json_or_jsonl};
+use crate::output::{
+    Format, Output, Table, any_format, is_interactive, one_line, print_error, table_json_or_jsonl,
+};
 use crate::text::{number_from, number_in, parse_bytes, parse_duration, plural};
 use crate::time::{format_time, now_ms};
 
@@ -406,7 +408,7 @@ fn confirm(what: &str, topic: &TopicName) -> Result<(), Failure> {
     let failure =
         |error: std::io::Error| Failure::new(Exit::General, format!("cannot read the answer: {error}"));
     let mut out = stderr().lock();
-    write!(out, "This deletes {what} permanently.\nType the name of the topic to confirm: ")
+    write!(out, "This deletes {} permanently.\nType the name of the topic to confirm: ", one_line(what))
         .map_err(failure)?;
     out.flush().map_err(failure)?;
     let mut answer = String::new();

@@ -202,6 +202,30 @@ fn colors_are_only_used_on_terminals_without_no_color() {
 }
 
 #[test]
+fn records_cannot_control_a_terminal() {
+    if Command::new("script").arg("--version").output().is_err() {
+        eprintln!("NOT RUN: records on a terminal, `script` is not installed");
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let server = Server::start(dir.path());
+    let text = "\u{1b}[2J\u{9b}2J";
+    server.produce(
+        &["events", "-K", ":", "-H", &format!("{text}={text}")],
+        format!("{text}:{text}").as_bytes(),
+    );
+    for flags in ["--print-key --print-headers", "-o table", "-o json", "-o jsonl"] {
+        let command = format!("{} consume events -s {} {flags}", env!("CARGO_BIN_EXE_varve"), server.address);
+        let mut script = Command::new("script");
+        script.args(["-q", "-e", "-c", &command, "/dev/null"]).env("XDG_CONFIG_HOME", dir.path());
+        let shown = run(script.stdin(Stdio::null())).ok();
+        let shown = shown.text();
+        assert!(shown.contains(r"\u001b[2J\u009b2J") && !shown.contains(['\u{1b}', '\u{9b}']), "{shown:?}");
+    }
+    assert_eq!(server.run(&["consume", "events"]).ok().text(), format!("{text}\n"), "a pipe gets the record");
+}
+
+#[test]
 fn a_server_logs_json_without_a_terminal() {
     let dir = tempfile::tempdir().unwrap();
     let mut server = Server::start(dir.path());

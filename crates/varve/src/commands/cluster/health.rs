@@ -128,8 +128,7 @@ fn print(args: &HealthArgs, health: &ClusterHealth) -> Result<(), Failure> {
     if args.output == Format::Json {
         out.json(health)?;
     } else {
-        let state = out.colored_state(health.state());
-        out.line(&state)?;
+        out.state_line(health.state())?;
         health.details().iter().try_for_each(|line| out.line(line))?;
         if let Some(affected) = health.affected_partitions.as_ref().filter(|affected| !affected.is_empty()) {
             out.line("")?;

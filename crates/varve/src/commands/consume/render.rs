@@ -109,7 +109,10 @@ impl Renderer {
         let is_first = self.written == 0;
         self.written += 1;
         match self.format {
-            Format::Raw => out.write(|out| self.raw_record(out, consumed)),
+            Format::Raw => {
+                out.write(|out| self.raw_record(out, consumed))?;
+                out.write_unescaped(self.raw.delimiter.as_bytes())
+            }
             Format::Jsonl => out.json_line(consumed),
             Format::Json => {
                 out.write(|out| out.write_all(if is_first { b"\n" } else { b",\n" }))?;
@@ -131,8 +134,7 @@ impl Renderer {
         if self.raw.has_fields() {
             self.fields(out, consumed)?;
         }
-        out.write_all(consumed.record.value.unwrap_or_default())?;
-        out.write_all(self.raw.delimiter.as_bytes())
+        out.write_all(consumed.record.value.unwrap_or_default())
     }
 
     fn fields(&self, out: &mut dyn Write, consumed: &ConsumedRecord<'_>) -> io::Result<()> {
