@@ -226,7 +226,7 @@ impl NodeConfig {
         if is_open && !self.insecure_serve_beyond_loopback {
             return Err(ConfigError::BeyondLoopback { addr: self.rpc_addr });
         }
-        if self.rpc_addr.ip().is_unspecified() && self.advertise_addr.is_none() {
+        if self.rpc_addr.ip().to_canonical().is_unspecified() && self.advertise_addr.is_none() {
             return Err(ConfigError::NoAddress { addr: self.rpc_addr });
         }
         let partitions_max = varve_controller::PARTITIONS_MAX as u64;

@@ -5,7 +5,7 @@
 //! from all three. Its comment is the text in `--help`, in the man page and in docs/configuration.md.
 
 use std::ffi::OsString;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -333,12 +333,20 @@ fn bind_addr(text: &str) -> Result<SocketAddr, String> {
 
 /// Port 0 stands for the port of `bind-addr`.
 fn gossip_advertise_addr(text: &str) -> Result<SocketAddr, String> {
-    match ip_with_port(text, 0)? {
-        addr if addr.ip().is_unspecified() => {
-            Err("other nodes cannot connect to it; use the IP address at which they reach this node".into())
-        }
-        addr => Ok(addr),
+    let addr = ip_with_port(text, 0)?;
+    check_destination(addr.ip())?;
+    Ok(addr)
+}
+
+/// Checks that an IP address names one machine, so that others can connect to it.
+fn check_destination(ip: IpAddr) -> Result<(), String> {
+    let ip = ip.to_canonical();
+    if ip.is_unspecified() || ip.is_multicast() || ip == Ipv4Addr::BROADCAST {
+        return Err(format!(
+            "{ip} is not the address of one machine; use the one at which others reach the node"
+        ));
     }
+    Ok(())
 }
 
 fn ip_with_port(text: &str, default_port: u16) -> Result<SocketAddr, String> {
@@ -358,12 +366,23 @@ fn numeric_host(text: &str) -> String {
     text.strip_prefix("localhost").map_or_else(|| text.to_owned(), |rest| format!("127.0.0.1{rest}"))
 }
 
+/// Parses an address to which others connect.
 fn host_port(text: &str) -> Result<String, String> {
     let text = text.trim();
-    let is_valid = text.rsplit_once(':').is_some_and(|(host, port)| {
-        !host.is_empty() && !host.contains(['/', '@', ' ']) && port.parse::<u16>().is_ok_and(|port| port > 0)
-    });
-    if is_valid { Ok(text.to_owned()) } else { Err("use HOST:PORT".into()) }
+    let host = text.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok_and(|port| port > 0));
+    match (host, text.parse::<SocketAddr>()) {
+        (Some(_), Ok(addr)) => check_destination(addr.ip())?,
+        (Some((host, _)), Err(_)) if is_host_name(host) => {}
+        _ => return Err("use HOST:PORT, such as varve-1:8400, 10.0.0.1:8400 or [fd00::1]:8400".into()),
+    }
+    Ok(text.to_owned())
+}
+
+fn is_host_name(text: &str) -> bool {
+    // Resolvers take numbers such as `0` and `0x0` for an IP address.
+    let is_number = |label: &str| label.starts_with("0x") || label.bytes().all(|byte| byte.is_ascii_digit());
+    text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte))
+        && !text.split('.').all(is_number)
 }
 
 fn tls_version(text: &str) -> Result<TlsVersion, String> {
@@ -390,6 +409,19 @@ fn trace_ratio(text: &str) -> Result<f64, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_address_for_others_names_one_machine() {
+        for valid in ["varve-0.varve.svc.:1", "0a1b:1", "10.0.0.1:1", "[fd00::1]:1", "localhost:1"] {
+            assert_eq!(host_port(valid).as_deref(), Ok(valid));
+        }
+        let wildcards = ["0.0.0.0", "[::]", "::", "[::ffff:0.0.0.0]", "0", "0.0", "0x0", "*", ""];
+        for host in wildcards.into_iter().chain(["224.0.0.1", "[ff02::1]", "255.255.255.255"]) {
+            let addr = format!("{host}:8400");
+            assert!(host_port(&addr).is_err() && gossip_advertise_addr(&addr).is_err(), "{addr}");
+        }
+        assert!(host_port("10.0.0.1:0").is_err());
+    }
 
     #[test]
     fn every_host_has_a_valid_default_name() {
