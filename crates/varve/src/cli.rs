@@ -70,7 +70,7 @@ const FLAG_TIPS: [(&str, &str, &str); 13] = [
     about = "Varve: a durable, replicated commit log for Kafka and gRPC clients"
 )]
 #[command(before_help = EXAMPLES, after_help = NOTES, max_term_width = 100)]
-#[command(disable_help_subcommand = true, arg_required_else_help = true)]
+#[command(arg_required_else_help = true)]
 pub(crate) struct Cli {
     #[command(flatten)]
     pub(crate) verbosity: Verbosity,
@@ -292,9 +292,6 @@ fn command_tip(
     unknown: &str,
     has_suggestion: bool,
 ) -> Option<String> {
-    if unknown == "help" {
-        return Some("use '--help', as in 'varve topic --help'".into());
-    }
     if command.get_name() == root.get_name() {
         // For example, 'varve topic delete' instead of 'varve delete'.
         let parents = root.get_subcommands().filter(|parent| parent.find_subcommand(unknown).is_some());
@@ -347,6 +344,14 @@ mod tests {
     }
 
     #[test]
+    fn help_is_also_a_command() {
+        let help =
+            |arguments: &str| command().try_get_matches_from(arguments.split(' ')).unwrap_err().to_string();
+        assert_eq!(help("varve help produce"), help("varve produce --help"));
+        assert_eq!(help("varve help topic create"), help("varve topic create --help"));
+    }
+
+    #[test]
     fn unknown_words_are_explained() {
         for (arguments, expected) in [
             ("consume --topic events", "tip: write the topic without a flag"),
@@ -359,7 +364,6 @@ mod tests {
             ("topics", "similar subcommand exists: 'topic'"),
             ("delete events", "tip: use 'varve topic delete' or 'varve group delete'"),
             ("user add joe", "tip: the commands are create, list, delete"),
-            ("help produce", "tip: use '--help'"),
             ("topic create events --partitions -1", "use a number of at least 1"),
             ("consume events -n x", "use a number of at least 0"),
         ] {

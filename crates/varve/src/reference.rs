@@ -57,7 +57,8 @@ fn man_pages_match_the_command_line() {
     let current: BTreeMap<String, String> = current
         .map(|file| (file.file_name().into_string().unwrap(), fs::read_to_string(file.path()).unwrap()))
         .collect();
-    let mut command = cli::command();
+    // `varve help` needs no pages of its own.
+    let mut command = cli::command().disable_help_subcommand(true);
     command.build();
     let mut pages = BTreeMap::new();
     add_man_pages(&command, None, &mut pages);
