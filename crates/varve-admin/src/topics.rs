@@ -10,19 +10,18 @@ pub const OK: &str = "ok";
 
 /// Compares the replicas of the partitions of a topic with the servers that are alive.
 #[derive(Debug)]
-pub struct ReplicationCheck {
-    alive_servers: Vec<u64>,
+pub struct ReplicationCheck<'a> {
+    servers: &'a [Server],
     /// Number of replicas that each partition should have.
     target: usize,
 }
 
-impl ReplicationCheck {
+impl<'a> ReplicationCheck<'a> {
     /// `servers` are all servers of the cluster.
     #[must_use]
-    pub fn new(servers: &[Server], replication_factor: u32) -> Self {
-        let alive_servers = servers.iter().filter(|server| server.alive).map(|server| server.id).collect();
+    pub fn new(servers: &'a [Server], replication_factor: u32) -> Self {
         let active = servers.iter().filter(|server| server.state() == ServerState::Active).count();
-        Self { alive_servers, target: replicas_wanted(replication_factor, active) }
+        Self { servers, target: replicas_wanted(replication_factor, active) }
     }
 
     /// Whether fewer replicas are alive than the partition should have.
@@ -43,16 +42,16 @@ impl ReplicationCheck {
             problems.push(format!("under-replicated ({live} of {} alive)", self.target));
         }
         if !partition.failed.is_empty() {
-            problems.push(format!("failed on {}", join_ids(&partition.failed)));
+            problems.push(format!("failed on {}", server_names(self.servers, &partition.failed)));
         }
         if !partition.leaving.is_empty() {
-            problems.push(format!("moving away from {}", join_ids(&partition.leaving)));
+            problems.push(format!("moving away from {}", server_names(self.servers, &partition.leaving)));
         }
         match partition.seen_by {
             None => problems.push("offsets unknown".to_owned()),
             // If the leader did not answer, another replica has reported the offsets, which can be out of date.
             Some(reporter) if partition.leader != Some(reporter) => {
-                problems.push(format!("offsets reported by server {reporter}"));
+                problems.push(format!("offsets reported by {}", server_name(self.servers, reporter)));
             }
             Some(_) => {}
         }
@@ -60,7 +59,7 @@ impl ReplicationCheck {
     }
 
     fn live_replicas(&self, partition: &Partition) -> usize {
-        partition.replicas.iter().filter(|id| self.alive_servers.contains(id)).count()
+        self.servers.iter().filter(|server| server.alive && partition.replicas.contains(&server.id)).count()
     }
 }
 
@@ -129,10 +128,17 @@ pub fn topic_bytes(topic: &Topic) -> Option<u64> {
     topic.partitions.iter().map(|partition| partition.size_bytes).sum()
 }
 
-/// Node ids, separated by commas.
+/// The name of the server with this id, or `server 4` if the cluster no longer has it.
 #[must_use]
-pub fn join_ids(ids: &[u64]) -> String {
-    ids.iter().map(u64::to_string).collect::<Vec<_>>().join(",")
+pub fn server_name(servers: &[Server], id: u64) -> String {
+    let server = servers.iter().find(|server| server.id == id);
+    server.map_or_else(|| format!("server {id}"), |server| server.name.clone())
+}
+
+/// The names of servers, separated by commas.
+#[must_use]
+pub fn server_names(servers: &[Server], ids: &[u64]) -> String {
+    ids.iter().map(|id| server_name(servers, *id)).collect::<Vec<_>>().join(",")
 }
 
 #[cfg(test)]
@@ -140,7 +146,13 @@ mod tests {
     use super::*;
 
     fn server(id: u64, alive: bool) -> Server {
-        Server { id, alive, state: ServerState::Active as i32, ..Server::default() }
+        Server {
+            id,
+            name: format!("node-{id}"),
+            alive,
+            state: ServerState::Active as i32,
+            ..Server::default()
+        }
     }
 
     #[test]
@@ -161,11 +173,11 @@ mod tests {
         let one_dead = [server(1, true), server(2, true), server(3, false)];
         assert_eq!(state(&one_dead, &of(&[1, 2, 3])), "under-replicated (2 of 3 alive)");
         let lost = Partition { leader: None, leaving: vec![4, 5], seen_by: None, ..of(&[1, 2, 3]) };
-        assert_eq!(state(&three, &lost), "no leader, moving away from 4,5, offsets unknown");
+        assert_eq!(state(&three, &lost), "no leader, moving away from server 4,server 5, offsets unknown");
         let unopened = Partition { failed: vec![2, 3], ..of(&[1, 2, 3]) };
-        assert_eq!(state(&three, &unopened), "failed on 2,3");
+        assert_eq!(state(&three, &unopened), "failed on node-2,node-3");
         let by_follower = Partition { seen_by: Some(2), ..of(&[1, 2, 3]) };
-        assert_eq!(state(&three, &by_follower), "offsets reported by server 2");
+        assert_eq!(state(&three, &by_follower), "offsets reported by node-2");
         assert_eq!(state(&three, &Partition { seen_by: None, ..by_follower }), "offsets unknown");
     }
 
@@ -184,7 +196,7 @@ mod tests {
         };
         let (good, damaged, leaderless) = (of(0, Some(1), &[]), of(1, Some(1), &[1]), of(2, None, &[]));
         assert_eq!(state(std::slice::from_ref(&good)), "ok");
-        assert_eq!(state(&[good.clone(), damaged.clone()]), "failed on 1: partition 1");
+        assert_eq!(state(&[good.clone(), damaged.clone()]), "failed on node-1: partition 1");
         assert_eq!(state(&[good, damaged, leaderless]), "no leader, offsets unknown: partition 2 and 1 more");
     }
 

@@ -257,7 +257,7 @@ fn a_cluster_serves_requests_after_the_leader_is_killed() {
     assert_eq!(dev.run(&["consume", "events"]).ok().text(), "before\nafter\n");
     wait_until("the dead node is noticed", || {
         let described = dev.run(&["topic", "describe", "events"]).ok();
-        described.text().contains("under-replicated (2 of 3 alive)")
+        described.text().contains("under-replicated (2 of 3 alive)") && described.text().contains(name)
     });
     let health = dev.run(&["cluster", "health"]).fails(9, "the cluster is not healthy");
     let text = health.text();

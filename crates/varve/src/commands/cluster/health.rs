@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::Args;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
-use varve_admin::topics::{OK, ReplicationCheck, join_ids};
+use varve_admin::topics::{OK, ReplicationCheck, server_name, server_names};
 use varve_api::v1::{GetClusterHealthResponse, LaggingReplica};
 
 use crate::cli::ConnectArgs;
@@ -99,6 +99,10 @@ struct AffectedPartition {
     partition: u32,
     leader: Option<u64>,
     replicas: Vec<u64>,
+    #[serde(skip)]
+    leader_name: Option<String>,
+    #[serde(skip)]
+    replica_names: String,
     state: String,
 }
 
@@ -178,7 +182,7 @@ async fn affected_partitions(
             let lagging: Vec<u64> = lagging.map(|replica| replica.server).collect();
             let mut state = replication.state(&partition);
             if !lagging.is_empty() {
-                let lagging = format!("lagging on {}", join_ids(&lagging));
+                let lagging = format!("lagging on {}", server_names(&servers, &lagging));
                 state = if state == OK { lagging } else { format!("{state}, {lagging}") };
             } else if state == OK {
                 continue;
@@ -187,6 +191,8 @@ async fn affected_partitions(
                 topic: topic.name.clone(),
                 partition: partition.partition,
                 leader: partition.leader,
+                leader_name: partition.leader.map(|id| server_name(&servers, id)),
+                replica_names: server_names(&servers, &partition.replicas),
                 replicas: partition.replicas,
                 state,
             });
@@ -205,10 +211,10 @@ pub(super) async fn leaderless_partitions(connection: &Connection) -> Result<Vec
 
 fn partitions_table(partitions: &[AffectedPartition]) -> Table {
     let mut table =
-        Table::new(&[Text("TOPIC"), Number("PARTITION"), Number("LEADER"), Text("REPLICAS"), State("STATE")]);
-    for AffectedPartition { topic, partition, leader, replicas, state } in partitions {
-        let (partition, replicas) = (partition.to_string(), join_ids(replicas));
-        table.row([topic.clone(), partition, or_dash(*leader), replicas, state.clone()]);
+        Table::new(&[Text("TOPIC"), Number("PARTITION"), Text("LEADER"), Text("REPLICAS"), State("STATE")]);
+    for AffectedPartition { topic, partition, leader_name, replica_names, state, .. } in partitions {
+        let leader = or_dash(leader_name.as_ref());
+        table.row([topic.clone(), partition.to_string(), leader, replica_names.clone(), state.clone()]);
     }
     table
 }

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use serde::Serialize;
 use varve_admin::topics::{
-    ReplicationCheck, describe_records, join_ids, record_count, records_cell, topic_bytes, topic_records,
-    topic_state,
+    ReplicationCheck, describe_records, record_count, records_cell, server_name, server_names, topic_bytes,
+    topic_records, topic_state,
 };
 use varve_api::time::ms_from_timestamp;
 use varve_api::v1::{CleanupPolicy, Partition, Server, Topic, TopicSettings, TopicSummary};
@@ -114,6 +114,10 @@ struct PartitionRow {
     partition: u32,
     leader: Option<u64>,
     replicas: Vec<u64>,
+    #[serde(skip)]
+    leader_name: Option<String>,
+    #[serde(skip)]
+    replica_names: String,
     /// Servers whose replicas are being removed.
     leaving: Vec<u64>,
     /// Servers whose replicas could not be opened or are damaged.
@@ -148,7 +152,7 @@ impl TopicDescription {
             partitions: topic
                 .partitions
                 .iter()
-                .map(|partition| PartitionRow::new(partition, &replication))
+                .map(|partition| PartitionRow::new(partition, servers, &replication))
                 .collect(),
             summary: summary(topic),
         }
@@ -171,7 +175,7 @@ impl TopicDescription {
         out.line("")?;
         let mut table = Table::new(&[
             Number("PARTITION"),
-            Number("LEADER"),
+            Text("LEADER"),
             Text("REPLICAS"),
             Number("START"),
             Number("END"),
@@ -229,11 +233,13 @@ fn compaction_hint(policy: &str) -> &'static str {
 }
 
 impl PartitionRow {
-    fn new(partition: &Partition, replication: &ReplicationCheck) -> Self {
+    fn new(partition: &Partition, servers: &[Server], replication: &ReplicationCheck<'_>) -> Self {
         Self {
             partition: partition.partition,
             leader: partition.leader,
             replicas: partition.replicas.clone(),
+            leader_name: partition.leader.map(|id| server_name(servers, id)),
+            replica_names: server_names(servers, &partition.replicas),
             leaving: partition.leaving.clone(),
             failed: partition.failed.clone(),
             under_replicated: replication.is_under_replicated(partition),
@@ -250,8 +256,8 @@ impl PartitionRow {
     fn cells(&self) -> [String; 8] {
         [
             self.partition.to_string(),
-            or_dash(self.leader),
-            join_ids(&self.replicas),
+            or_dash(self.leader_name.as_ref()),
+            self.replica_names.clone(),
             or_dash(self.log_start_offset),
             or_dash(self.high_watermark),
             or_dash(self.records.map(human_count)),
