@@ -118,7 +118,7 @@ struct InputRecord {
     #[serde(default, deserialize_with = "present")]
     value: Option<Option<String>>,
     value_base64: Option<String>,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "header_list")]
     headers: Vec<InputHeader>,
     create_time: Option<String>,
     #[serde(rename = "append_time")]
@@ -132,10 +132,7 @@ struct InputRecord {
 }
 
 #[derive(Deserialize)]
-#[serde(
-    deny_unknown_fields,
-    expecting = "a header as a JSON object: {\"name\": \"...\", \"value\": \"...\"}"
-)]
+#[serde(deny_unknown_fields, expecting = "a header as a JSON object")]
 struct InputHeader {
     name: String,
     #[serde(default, deserialize_with = "present")]
@@ -146,6 +143,13 @@ struct InputHeader {
 /// Distinguishes `null` from a missing field.
 fn present<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Option<Option<String>>, D::Error> {
     Deserialize::deserialize(deserializer).map(Some)
+}
+
+/// Reads headers in the shape in which [`JsonHeaders`] writes them: a list, because they have an order, and names can
+/// repeat. Each error shows this shape.
+fn header_list<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Vec<InputHeader>, D::Error> {
+    const SHAPE: &str = r#""headers": [{"name": "...", "value": "..."}]"#;
+    Vec::deserialize(deserializer).map_err(|error| serde::de::Error::custom(format!("use {SHAPE}: {error}")))
 }
 
 fn header(header: InputHeader) -> Result<Header, String> {
@@ -235,6 +239,16 @@ mod tests {
         ] {
             let json = format!("{{\"value\": null, \"create_time\": \"{}\"}}", format_time(ms));
             assert_eq!(parse_record(json.as_bytes()).expect(&json).create_time, Some(Timestamp::new(ms)));
+        }
+    }
+
+    #[test]
+    fn errors_about_headers_show_their_shape() {
+        for headers in [r#"{"a": "1"}"#, r#"[{"a": "1"}]"#, r#"[{"key": "a", "value": "1"}]"#, r#"["a=1"]"#] {
+            let error =
+                parse_record(format!(r#"{{"value": "x", "headers": {headers}}}"#).as_bytes()).unwrap_err();
+            assert!(error.starts_with(r#"use "headers": [{"name": "...", "value": "..."}]: "#), "{error}");
+            assert!(!error.contains("line"), "{error}");
         }
     }
 

@@ -34,7 +34,11 @@ Examples:
   varve consume old -o jsonl | varve produce new --format json";
 const NOTES: &str = "\
 Once connected, the command retries until --timeout, also while a server restarts. A retry never appends a record twice. Ctrl-C stops \
-reading, waits for the acknowledgements of sent records, and exits with 130; a second Ctrl-C does not wait.";
+reading, waits for the acknowledgements of sent records, and exits with 130; a second Ctrl-C does not wait.
+
+--format json reads what `varve consume -o jsonl` writes. Only the value is required. Bytes that are not UTF-8 go in key_base64 \
+and value_base64, also in a header:
+  {\"key\": \"k\", \"value\": \"v\", \"headers\": [{\"name\": \"type\", \"value\": \"order\"}]}";
 
 /// Limit of unacknowledged bytes for batches of the default size. A slow connection must deliver all of them within
 /// `--timeout`, because the input is usually read much faster.
