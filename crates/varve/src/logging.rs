@@ -24,13 +24,14 @@ pub(crate) const READY: &str = "varve::ready";
 /// Modules that log errors which need no action. Anyone who can send packets can make `memberlist_core` log. openraft's
 /// `raft_inner` logs the requests that are in progress when a group stops, for example after the deletion of a topic;
 /// their callers get the error, too. serf reports a conflict of names when a server returns at another address. If two
-/// servers really have the same name, `varve_gossip` says so. A filter that names the module enables it again.
-const FALSE_ALARMS: &str = "memberlist_core=off,openraft::raft::raft_inner=off,serf_core::serf::base=off,";
+/// servers really have the same name, `varve_gossip` says so. While gossip stops, `memberlist_net` and serf's
+/// `internal_query` report the channels that they have just closed. A filter that names the module enables it again.
+const FALSE_ALARMS: &str = "memberlist_core=off,memberlist_net=off,openraft::raft::raft_inner=off,\
+                            serf_core::serf::base=off,serf_core::serf::internal_query=off,";
 
 /// Rules for the log level `info`, for libraries that log too much at `info` and `warn`: serf, for example, warns about
 /// every stopped node. Any other level or filter includes their messages.
-const QUIET_LIBRARIES: &str =
-    "openraft=error,memberlist=off,memberlist_net=error,serf=error,serf_core=error,";
+const QUIET_LIBRARIES: &str = "openraft=error,memberlist=off,serf=error,serf_core=error,";
 
 /// Size of the recent lines that are kept for `varve debug bundle`.
 const RECENT_BYTES_MAX: usize = 1024 * 1024;
@@ -196,9 +197,11 @@ mod tests {
     }
 
     #[test]
-    fn server_at_another_address_logs_no_name_conflict() {
+    fn gossip_logs_no_false_alarms() {
         let _guard = tracing_subscriber::registry().with(parse("info").unwrap()).set_default();
         assert!(!tracing::enabled!(target: "serf_core::serf::base", tracing::Level::ERROR));
+        assert!(!tracing::enabled!(target: "serf_core::serf::internal_query", tracing::Level::ERROR));
+        assert!(!tracing::enabled!(target: "memberlist_net::packet_processor", tracing::Level::ERROR));
         assert!(tracing::enabled!(target: "serf_core::serf::delegate", tracing::Level::ERROR));
     }
 
