@@ -29,8 +29,8 @@ pub(crate) const READY: &str = "varve::ready";
 const FALSE_ALARMS: &str = "memberlist_core=off,memberlist_net=off,openraft::raft::raft_inner=off,\
                             serf_core::serf::base=off,serf_core::serf::internal_query=off,";
 
-/// Rules for the log level `info`, for libraries that log too much at `info` and `warn`: serf, for example, warns about
-/// every stopped node. Any other level or filter includes their messages.
+/// Rules for libraries that log too much at `info` and `warn`: serf, for example, warns about every stopped node. They
+/// apply to these two levels, also in a filter with further rules.
 const QUIET_LIBRARIES: &str = "openraft=error,memberlist=off,serf=error,serf_core=error,";
 
 /// Size of the recent lines that are kept for `varve debug bundle`.
@@ -122,7 +122,8 @@ fn parse(level: &str) -> Result<EnvFilter, String> {
     if let Some(word) = level.split(',').map(str::trim).find(|rule| !rule.is_empty() && !is_rule(rule)) {
         return Err(format!("{word:?} is not a level; use error, warn, info, debug, trace or MODULE=LEVEL"));
     }
-    let quiet = if level.eq_ignore_ascii_case("info") { QUIET_LIBRARIES } else { "" };
+    let is_quiet = |rule: &str| matches!(rule.trim().parse(), Ok(LevelFilter::INFO | LevelFilter::WARN));
+    let quiet = if level.split(',').any(is_quiet) { QUIET_LIBRARIES } else { "" };
     EnvFilter::try_new(format!("{FALSE_ALARMS}{quiet}{level},{READY}=info"))
         .map_err(|error| format!("invalid filter {level:?}: {error}"))
 }
@@ -203,6 +204,14 @@ mod tests {
         assert!(!tracing::enabled!(target: "serf_core::serf::internal_query", tracing::Level::ERROR));
         assert!(!tracing::enabled!(target: "memberlist_net::packet_processor", tracing::Level::ERROR));
         assert!(tracing::enabled!(target: "serf_core::serf::delegate", tracing::Level::ERROR));
+    }
+
+    #[test]
+    fn a_rule_for_one_module_keeps_the_others_quiet() {
+        let _guard =
+            tracing_subscriber::registry().with(parse("info,serf_core=debug").unwrap()).set_default();
+        assert!(tracing::enabled!(target: "serf_core::coalesce", tracing::Level::DEBUG));
+        assert!(!tracing::enabled!(target: "openraft::core", tracing::Level::INFO));
     }
 
     #[test]

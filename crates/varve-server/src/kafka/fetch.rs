@@ -45,7 +45,7 @@ pub(super) fn answer(
         let version = call.version;
         let request: FetchRequest = decode(body, version)?;
         drop(memory);
-        let mut measurement = call.server.0.metrics.begin_kafka(call.method, true);
+        let mut measurement = call.measure(true);
         let (response, memory) = fetch(&call, request).await;
         measurement.succeed();
         let partitions = response.responses.iter().flat_map(|topic| &topic.partitions);

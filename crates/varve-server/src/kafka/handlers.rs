@@ -93,7 +93,7 @@ where
         // drop the request before they wait, so that its memory is free.
         let waits = matches!(R::API, ApiKey::JoinGroup | ApiKey::SyncGroup);
         let memory = memory.filter(|_| !waits);
-        let mut measurement = call.server.0.metrics.begin_kafka(call.method, waits);
+        let mut measurement = call.measure(waits);
         // A member that has closed its connection is gone. Its group must not count it in a rebalance, and its last
         // requests must not extend its session.
         let is_from_member = waits || R::API == ApiKey::Heartbeat;

@@ -45,7 +45,7 @@ use varve_types::ApiError;
 
 use crate::limits::KAFKA_FETCH_BYTES_MAX;
 use crate::security::Caller;
-use crate::telemetry::RpcMetrics;
+use crate::telemetry::{Measurement, REQUEST_LOG, RpcMetrics};
 use error::KafkaError;
 use topic_ids::TopicIds;
 
@@ -161,7 +161,24 @@ impl Call {
         RequestContext { may_forward: false, ..self.ctx.clone() }
     }
 
+    /// Begins to measure the request. A long-lived one may wait for events.
+    fn measure(&self, is_long_lived: bool) -> Measurement {
+        let addr = self.client_addr;
+        let caller = match &self.ctx.principal {
+            Principal::Anonymous => Caller::Anonymous { addr },
+            Principal::Node { name } => Caller::Node { name: Arc::clone(name), addr },
+            Principal::Subject(subject) => Caller::Client { subject: Arc::clone(&subject.name), addr },
+        };
+        self.server.0.metrics.begin_kafka(self.method, is_long_lived, caller)
+    }
+
+    /// Logs an error of one topic, partition or group. The request as a whole has no status.
+    fn log_error(&self, error: &str) {
+        tracing::debug!(target: REQUEST_LOG, method = self.method, addr = %self.client_addr, error, "error in an answer");
+    }
+
     fn count_error(&self, error: &ApiError) {
+        self.log_error(&error.message);
         self.server.0.metrics.count_error(self.method, error.reason);
     }
 
@@ -174,6 +191,7 @@ impl Call {
     /// The code and message of a result, which most responses contain. Counts the error.
     fn code_and_message(&self, result: Result<(), KafkaError>) -> (ErrorCode, Option<String>) {
         let Err(KafkaError { code, message, reason }) = result else { return (ErrorCode::NONE, None) };
+        self.log_error(&message);
         if let Some(reason) = reason {
             self.server.0.metrics.count_error(self.method, reason);
         }

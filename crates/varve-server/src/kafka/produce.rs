@@ -105,7 +105,7 @@ impl ProduceHandler {
         if batch_count > ITEMS_MAX {
             return Err(ConnectionError::TooManyPartitions { partitions: batch_count, max: ITEMS_MAX });
         }
-        let mut measurement = call.server.0.metrics.begin_kafka(call.method, false);
+        let mut measurement = call.measure(false);
         let expects_answer = request.acks != 0;
         let topics = self.send_batches(&call, request, bytes_max).await;
         let answer = async move {

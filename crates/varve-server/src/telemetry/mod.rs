@@ -11,5 +11,5 @@ mod rpc;
 mod space;
 
 pub(crate) use report::{StartupSources, register_broker, register_cluster, register_startup};
-pub(crate) use rpc::{Measured, RpcMetrics};
+pub(crate) use rpc::{Measured, Measurement, REQUEST_LOG, RpcMetrics};
 pub(crate) use space::SpaceWatch;

@@ -1,4 +1,4 @@
-//! Measures every request: duration, errors, and a span if it is traced.
+//! Measures every request: duration, errors, a span if it is traced, and a line in the log on request.
 
 use std::convert::Infallible;
 use std::fmt;
@@ -26,6 +26,9 @@ use crate::security::{Caller, ConnectInfo};
 
 /// The name of unknown methods in metrics.
 const OTHER: &str = "other";
+
+/// The target of the log events for each request, at the level `debug`.
+pub(crate) const REQUEST_LOG: &str = "varve::requests";
 
 /// Errors that the cluster causes, not the client. The alerts have the same list
 /// (`deploy/prometheus/varve.rules.yaml`).
@@ -135,8 +138,13 @@ impl RpcMetrics {
     }
 
     /// Begins to measure a request of Kafka's protocol.
-    pub(crate) fn begin_kafka(&self, method: &'static str, is_long_lived: bool) -> Measurement {
-        self.begin_method("kafka", method, is_long_lived, None, None)
+    pub(crate) fn begin_kafka(
+        &self,
+        method: &'static str,
+        is_long_lived: bool,
+        caller: Caller,
+    ) -> Measurement {
+        self.begin_method("kafka", method, is_long_lived, None, Some(caller))
     }
 
     fn begin_method(
@@ -208,8 +216,13 @@ impl Measurement {
             errors.add(1, &[KeyValue::new("rpc.method", method), reason_label(from_status(status).reason)]);
             self.span.fail(|| status.message().to_owned());
         }
+        let caller = CallerName(self.caller.as_ref());
+        tracing::debug!(
+            target: REQUEST_LOG, method, %caller, status = code_name(status.code()), took_us = took.as_micros() as u64,
+            error = (status.code() != Code::Ok).then(|| status.message()),
+            "request"
+        );
         if !self.is_long_lived {
-            let caller = CallerName(self.caller.as_ref());
             self.metrics.log_if_slow(method, took, caller, self.span.context());
         }
     }
@@ -240,8 +253,10 @@ impl fmt::Display for CallerName<'_> {
             Some(Caller::Client { subject, addr }) => write!(f, "{subject} at {addr}"),
             Some(Caller::Node { name, addr }) => write!(f, "node {name} at {addr}"),
             Some(Caller::Unidentified { addr, .. }) => write!(f, "an unidentified client at {addr}"),
-            Some(Caller::OverLimit { addr, .. }) => write!(f, "a client at {addr}"),
-            Some(Caller::Anonymous { .. }) | None => f.write_str("a client"),
+            Some(Caller::OverLimit { addr, .. } | Caller::Anonymous { addr }) => {
+                write!(f, "a client at {addr}")
+            }
+            None => f.write_str("a client"),
         }
     }
 }
@@ -360,8 +375,9 @@ mod tests {
         for path in ["/varve.v1.LogService/Produce", "/varve.v1.LogService/Produce", "/no.Service/Method"] {
             metrics.begin(path, None, None).succeed();
         }
-        drop(metrics.begin_kafka("kafka/Produce", false));
-        let _in_progress = metrics.begin_kafka("kafka/Produce", false);
+        let caller = Caller::Anonymous { addr: SocketAddr::from(([127, 0, 0, 1], 1)) };
+        drop(metrics.begin_kafka("kafka/Produce", false, caller.clone()));
+        let _in_progress = metrics.begin_kafka("kafka/Produce", false, caller);
 
         let text = telemetry.exposition().unwrap().text().unwrap();
         let series = |name: &str| -> Vec<&str> {

@@ -33,6 +33,7 @@ const LOG_LEVEL_EXAMPLES: &str = "\
 Examples:
   varve debug log-level                                  show the log level of each server
   varve debug log-level debug --node node-2
+  varve debug log-level info,varve::requests=debug       log each request
   varve debug log-level info,varve_server=debug,varve_replica=debug";
 const LOG_LEVEL_NOTES: &str = "\
 Requires the right to administer the cluster. A restart of the server restores its configured log level.";

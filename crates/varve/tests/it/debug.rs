@@ -1,5 +1,7 @@
 //! `varve debug`.
 
+use std::io::{Read, Write};
+use std::net::TcpStream;
 use std::process::Command;
 use std::time::Duration;
 
@@ -16,6 +18,32 @@ fn the_log_level_of_a_running_server_can_change() {
     server.run(&["debug", "log-level", "varve=loud"]).fails(2, "invalid filter");
     server.run(&["debug", "log-level", "--node", "nobody"]).fails(5, "the cluster has no server nobody");
     assert!(server.run(&["debug", "log-level"]).ok().text().ends_with(": info,varve_server=debug\n"));
+}
+
+#[test]
+fn requests_are_logged_on_demand() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = Server::start(&dir.path().join("data"));
+    server.run(&["topic", "create", "events"]).ok();
+    server.run(&["debug", "log-level", "info,varve::requests=debug"]).ok();
+    server.run(&["topic", "delete", "events", "--yes"]).ok();
+    // Kafka's `Metadata`, version 1, for all topics.
+    let mut kafka = TcpStream::connect(format!("127.0.0.1:{}", server.port())).unwrap();
+    kafka.write_all(b"\0\0\0\x0e\0\x03\0\x01\0\0\0\0\xff\xff\xff\xff\xff\xff").unwrap();
+    kafka.read_exact(&mut [0; 4]).unwrap();
+
+    let bundle = dir.path().join("bundle.tar.gz");
+    server.run(&["debug", "bundle", "--file", bundle.to_str().unwrap()]).ok();
+    let files = run(Command::new("tar").arg("xzOf").arg(&bundle)).ok();
+    let requests: Vec<&str> =
+        files.text().lines().filter(|line| line.contains(r#""message":"request""#)).collect();
+    let is_logged = |text: &str| requests.iter().any(|line| line.contains(text));
+    assert!(is_logged(r#"ClusterService/DeleteTopic","caller":"a client at 127.0.0.1:"#), "{requests:?}");
+    assert!(
+        is_logged(&format!(r#""kafka/Metadata","caller":"a client at {}""#, kafka.local_addr().unwrap())),
+        "{requests:?}"
+    );
+    assert!(!is_logged("CreateTopic"), "{requests:?}");
 }
 
 /// For example through a forwarded port.
