@@ -22,6 +22,7 @@ use varve_types::{ApiError, Reason, TopicName, meta};
 use crate::call_channel::{CallChannel, OutstandingCall};
 use crate::error::is_server_specific;
 use crate::metadata::{MetadataCache, Placement, TopicMetadata};
+use crate::options::RetryObserver;
 use crate::picker::Picker;
 use crate::read_ahead::ReadAhead;
 use crate::resolver::{Resolver, Watcher};
@@ -133,6 +134,10 @@ impl Client {
 
     pub(crate) fn attempt_timeout(&self) -> Duration {
         self.inner.options.attempt_timeout
+    }
+
+    pub(crate) fn on_retry(&self) -> &RetryObserver {
+        &self.inner.options.on_retry
     }
 
     pub(crate) fn attempts(&self, deadline: Instant) -> Attempts {

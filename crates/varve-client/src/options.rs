@@ -1,6 +1,7 @@
 //! The options of a client.
 
 use std::ffi::OsString;
+use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,6 +9,7 @@ use std::time::Duration;
 use varve_env::Env;
 use varve_telemetry::Telemetry;
 use varve_tls::{ClientTls, ClientTlsSettings, TlsError, TlsFiles};
+use varve_types::ApiError;
 
 use crate::picker::{PickFollower, PickNearest, Picker};
 use crate::resolver::{Lookup, SystemLookup};
@@ -36,6 +38,27 @@ pub struct ClientBuilder {
     /// If absent, connections are plaintext.
     pub(crate) tls: Option<ClientTls>,
     pub(crate) env: Env,
+    pub(crate) on_retry: RetryObserver,
+}
+
+/// The function of [`ClientBuilder::on_retry`], if there is one.
+#[derive(Clone, Default)]
+pub(crate) struct RetryObserver(Option<Arc<RetryFn>>);
+
+type RetryFn = dyn Fn(&ApiError, Duration) + Send + Sync;
+
+impl RetryObserver {
+    pub(crate) fn notify(&self, error: &ApiError, waited: Duration) {
+        if let Some(observe) = &self.0 {
+            observe(error, waited);
+        }
+    }
+}
+
+impl fmt::Debug for RetryObserver {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("RetryObserver").finish_non_exhaustive()
+    }
 }
 
 impl ClientBuilder {
@@ -49,6 +72,7 @@ impl ClientBuilder {
             lookup: Some(Arc::new(SystemLookup)),
             tls: None,
             env: Env::real(),
+            on_retry: RetryObserver::default(),
         }
     }
 
@@ -71,6 +95,14 @@ impl ClientBuilder {
     #[must_use]
     pub fn call_timeout(mut self, timeout: Duration) -> Self {
         self.call_timeout = timeout.min(DURATION_MAX);
+        self
+    }
+
+    /// Calls a function before a call or a batch is tried again, for example to tell a user why a program waits. It gets
+    /// the error, and the time since the call or batch began. It must not block.
+    #[must_use]
+    pub fn on_retry(mut self, observe: impl Fn(&ApiError, Duration) + Send + Sync + 'static) -> Self {
+        self.on_retry = RetryObserver(Some(Arc::new(observe)));
         self
     }
 

@@ -8,7 +8,7 @@ use varve_env::Entropy;
 use varve_types::{ApiError, Reason, meta};
 
 use crate::ClientBuilder;
-use crate::options::DURATION_MAX;
+use crate::options::{DURATION_MAX, RetryObserver};
 
 /// Limit of servers that a call avoids; more than the replicas of a partition.
 const AVOIDED_MAX: usize = 16;
@@ -19,6 +19,7 @@ const ELECTION_PAUSE_MAX: Duration = Duration::from_millis(250);
 /// The retry policy and state of one call: deadline, backoff, and servers to avoid.
 #[derive(Debug)]
 pub(crate) struct Attempts {
+    started: Instant,
     deadline: Instant,
     attempt_timeout: Duration,
     /// Another limit for the next attempt. It doubles with each one.
@@ -31,11 +32,13 @@ pub(crate) struct Attempts {
     last_error: Option<ApiError>,
     /// See [`Attempts::explain_timeout`].
     is_read_only: bool,
+    on_retry: RetryObserver,
 }
 
 impl Attempts {
     pub(crate) fn new(deadline: Instant, options: &ClientBuilder) -> Self {
         Self {
+            started: Instant::now(),
             deadline,
             attempt_timeout: options.attempt_timeout,
             next_attempt_timeout: Duration::MAX,
@@ -44,6 +47,7 @@ impl Attempts {
             avoided: Vec::new(),
             last_error: None,
             is_read_only: false,
+            on_retry: options.on_retry.clone(),
         }
     }
 
@@ -142,6 +146,7 @@ impl Attempts {
             return Err(if was_cut_short { self.explain_timeout(error) } else { error });
         }
         tracing::debug!(%error, ?pause, "call failed, retrying");
+        self.on_retry.notify(&error, now - self.started);
         if error.reason != Reason::Deadline {
             self.last_error = Some(error);
         }
@@ -151,6 +156,7 @@ impl Attempts {
 
     /// Starts over with a new deadline, but still avoids the servers that failed.
     pub(crate) fn restart(&mut self, deadline: Instant) {
+        self.started = Instant::now();
         self.deadline = deadline;
         self.last_error = None;
         self.backoff.reset();

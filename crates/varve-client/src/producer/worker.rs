@@ -408,6 +408,11 @@ impl Worker {
             (None, _) => now + retry_pause(error, &mut self.backoff, &*self.client.env().entropy),
         };
         self.pause_until = Some(until);
+        if let Some(deadline) = self.window.deadline().filter(|deadline| *deadline > until) {
+            self.client
+                .on_retry()
+                .notify(error, self.options.delivery_timeout.saturating_sub(deadline - now));
+        }
     }
 
     /// Requests a new producer id after a batch failed, or if the server has forgotten the producer. The sequence

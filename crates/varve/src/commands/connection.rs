@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
 use varve_api::v1::{Server, Topic};
-use varve_client::{Client, ClientError};
+use varve_client::{Client, ClientBuilder, ClientError};
 use varve_types::{NodeId, Reason, TopicName};
 
 use crate::cli::ConnectArgs;
@@ -40,6 +40,18 @@ impl Connection {
     /// # Errors
     /// If the address is invalid, or no server answers.
     pub(crate) async fn open_with_timeout(args: &ConnectArgs, timeout: Duration) -> Result<Self, Failure> {
+        Self::open_with(args, timeout, |builder| builder).await
+    }
+
+    /// Like [`Connection::open_with_timeout`]. `configure` sets further options of the client.
+    ///
+    /// # Errors
+    /// If the address is invalid, or no server answers.
+    pub(crate) async fn open_with(
+        args: &ConnectArgs,
+        timeout: Duration,
+        configure: impl FnOnce(ClientBuilder) -> ClientBuilder,
+    ) -> Result<Self, Failure> {
         let target = args.target()?;
         let address = &target.address.to_string();
         let tls = target.tls.as_ref().map(TlsSettings::open).transpose()?;
@@ -51,7 +63,7 @@ impl Connection {
         }
         // The second attempt has the full time limit.
         let builder = client_builder(tls).telemetry(telemetry::start()).call_timeout(timeout);
-        let client = builder.connect(address).await;
+        let client = configure(builder).connect(address).await;
         let client = client.map_err(|error| connect_failure(&target, "connect", &error))?;
         Ok(Self { client, target })
     }

@@ -1,12 +1,14 @@
 //! `varve produce`.
 //!
 //! [`input`] reads files on a thread of their own and splits them into records, [`deliveries`] tracks which records are
-//! acknowledged.
+//! acknowledged, and [`retries`] says why none are.
 
 mod deliveries;
 mod input;
+mod retries;
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
@@ -16,6 +18,7 @@ use varve_types::{Compression, Header, PushError, Reason, TopicName, meta};
 
 use self::deliveries::{Deliveries, FailedRecord};
 use self::input::{Chunk, Input, InputFormat, RecordReader};
+use self::retries::RetryMessages;
 use crate::cli::{ConnectArgs, Verbosity, topic_name};
 use crate::commands::completion;
 use crate::commands::connection::Connection;
@@ -33,7 +36,7 @@ Examples:
   varve produce pictures --format raw --header type=image/png a.png b.png
   varve consume old -o jsonl | varve produce new --format json";
 const NOTES: &str = "\
-Once connected, the command retries until --timeout, also while a server restarts. A retry never appends a record twice. Ctrl-C stops \
+Once connected, the command retries until --timeout, also while a server restarts, and says why. A retry never appends a record twice. Ctrl-C stops \
 reading, waits for the acknowledgements of sent records, and exits with 130; a second Ctrl-C does not wait.
 
 --format json reads what `varve consume -o jsonl` writes. Only the value is required. Bytes that are not UTF-8 go in key_base64 \
@@ -145,7 +148,12 @@ impl StopReason {
 pub(crate) async fn run(args: ProduceArgs, verbosity: Verbosity) -> Result<(), Failure> {
     // Opens the files first: a missing file must not leave a new topic behind.
     let input = Input::open(&args.files)?;
-    let connection = Connection::open(&args.connect).await?;
+    let retries = Arc::new(RetryMessages::new(verbosity));
+    let connection = Connection::open_with(&args.connect, args.connect.timeout, |builder| {
+        let retries = Arc::clone(&retries);
+        builder.on_retry(move |error, waited| retries.report(error, waited))
+    });
+    let connection = connection.await?;
     let producer = match producer(&args, &connection, verbosity).await {
         Ok(producer) => producer,
         Err(error) => {
@@ -169,6 +177,7 @@ pub(crate) async fn run(args: ProduceArgs, verbosity: Verbosity) -> Result<(), F
         };
         verbosity.progress_bar(input.len, template)
     };
+    retries.print_above(progress.clone());
     let mut run = ProduceRun { producer, reader, progress, deliveries: Deliveries::new() };
     let reason = run.send_all(input, &interrupt).await;
     let reason = tokio::select! {

@@ -3,7 +3,9 @@
 use std::process::Stdio;
 use std::sync::mpsc::Receiver;
 
-use crate::support::{DEADLINE, Process, Server, run, run_with_input, varve_with_open_files, write_file};
+use crate::support::{
+    DEADLINE, Process, Server, run, run_with_input, varve_with_open_files, wait_until, write_file,
+};
 
 #[test]
 fn produced_records_can_be_consumed() {
@@ -350,4 +352,20 @@ fn a_failed_produce_reports_the_acknowledged_records() {
     let failed = failed.fails(1, "line 3 of standard input");
     assert!(failed.stderr.contains("\n2 records"), "{}", failed.stderr);
     assert_eq!(server.run(&["consume", "events"]).ok().text(), "a\nb\n");
+}
+
+#[test]
+fn produce_says_why_nothing_is_acknowledged() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut server = Server::start(dir.path());
+    let mut command = server.varve(&["produce", "events", "--timeout", "10m"]);
+    let mut producer = Process::spawn(command.stdin(Stdio::piped()).stderr(Stdio::piped()));
+    let messages = producer.stderr();
+    producer.write_stdin(b"first\n");
+    wait_until("the first record is appended", || server.end_offset("events") == 1);
+    server.process.kill();
+    producer.write_stdin(b"second\n");
+    let mut messages = std::iter::from_fn(|| String::from_utf8(messages.recv_timeout(DEADLINE).ok()?).ok());
+    let message = messages.find(|line| line.starts_with("still trying after ")).unwrap();
+    assert!(message.contains(server.port()), "{message}");
 }
