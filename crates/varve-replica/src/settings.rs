@@ -107,8 +107,7 @@ impl GroupTiming {
         spaced.clamp(Duration::from_millis(self.heartbeat_ms), longest)
     }
 
-    /// How long a leader waits for the answer to a heartbeat. openraft requires that it is shorter than the shortest
-    /// election timeout.
+    /// How long the first write to an idle group waits for the answers to a heartbeat.
     pub(crate) fn heartbeat_timeout(self) -> Duration {
         Duration::from_millis(self.election_ms.saturating_mul(3) / 4)
     }
@@ -141,8 +140,7 @@ impl GroupTiming {
             cluster_name: String::new(),
             // The heartbeat timer of the node replaces openraft's.
             enable_tick: false,
-            // Only limits how long a leader waits for an answer: as long as possible, so that slow followers still count
-            // towards the quorum.
+            // Only determines when openraft logs that an answer is late. It must be shorter than the election timeout.
             heartbeat_interval: u64::try_from(self.heartbeat_timeout().as_millis()).unwrap_or(u64::MAX),
             election_timeout_min: self.election_ms,
             election_timeout_max: self.election_ms * 2,

@@ -1,6 +1,7 @@
 //! One replica of a consensus group.
 
 use super::commands::{FORWARDED_COMMANDS_MAX, SnapshotFile, wait_durable};
+use super::failure_detector::RunTime;
 use super::log_store::{DiskWait, LogStore};
 use super::member_client::MemberClientFactory;
 use super::membership::force_sole_voter;
@@ -8,11 +9,11 @@ use super::messages::{PeerError, Request, Response};
 use super::peers::Peers;
 use super::read_index::ReadIndexRequests;
 use super::state_machine::{CommandCheck, ErasedStateMachine, MaintenanceRequests, ReplicaStateMachine};
-use super::types::{RaftVote, Types};
+use super::types::Types;
+use super::workarounds::elections::ElectionTimer;
 use super::workarounds::heartbeat_cache::{CacheInvalidator, HeartbeatCache};
-use super::workarounds::heartbeat_timer::ElectionTimer;
 use super::workarounds::idle_heartbeats::IdleHeartbeats;
-use super::workarounds::leadership::{LeaderContact, Leadership, QuorumBackoff, observe};
+use super::workarounds::leadership::{LeaderContact, Leadership, MemberContacts, observe};
 use super::workarounds::rejoin::{RejoinState, finish_rejoin};
 use super::workarounds::slow_votes::ElectionPause;
 use crate::metrics::{ReplicaMetrics, StageTimer};
@@ -49,6 +50,7 @@ pub(crate) struct Group {
     peers: Peers,
     raft: Raft<Types, ReplicaStateMachine>,
     pub(super) raft_metrics: WatchReceiverOf<Types, RaftServerMetrics<Types>>,
+    pub(super) raft_data_metrics: WatchReceiverOf<Types, RaftDataMetrics<Types>>,
     log: PartitionLog,
     pub(super) votes: VoteStore,
     pub(super) blocking: Blocking,
@@ -71,9 +73,12 @@ pub(crate) struct Group {
     pub(super) forward_permits: Semaphore,
     pub(super) rejoin: RejoinState,
     pub(super) leader_contact: LeaderContact,
+    pub(super) member_contacts: Arc<MemberContacts>,
+    /// The last term in which openraft has reported this replica as the leader, and since when.
+    pub(super) leading_since: Mutex<Option<(Term, RunTime)>>,
     pub(super) heartbeat_cache: HeartbeatCache,
     pub(super) heartbeat_invalidator: CacheInvalidator,
-    idle_heartbeats: Arc<IdleHeartbeats>,
+    idle_heartbeats: IdleHeartbeats,
     pub(super) election_pause: ElectionPause,
     pub(super) read_index_requests: ReadIndexRequests,
     /// Entries before this index are not sent to other members any more.
@@ -151,15 +156,14 @@ impl Group {
         let DiskWait { is_blocked: blocked_by_disk, stopping, .. } = store.disk_wait.clone();
         let heartbeat_invalidator = store.heartbeat_invalidator.clone();
         let election_pause = store.election_pause.clone();
-        let backoff = Arc::new(QuorumBackoff::new(settings.timing.quorum_backoff()));
+        let member_contacts = Arc::new(MemberContacts::new(settings.timing.quorum_backoff()));
         let trimmed_before = Arc::new(AtomicU64::new(0));
-        let idle_heartbeats = Arc::<IdleHeartbeats>::default();
         let network = MemberClientFactory {
             peers: peers.clone(),
             group: id,
-            backoff: Arc::clone(&backoff),
+            contacts: Arc::clone(&member_contacts),
             trimmed_before: Arc::clone(&trimmed_before),
-            idle_heartbeats: Arc::clone(&idle_heartbeats),
+            timing: settings.timing,
         };
         let raft = Raft::new(peers.node().get(), Arc::new(config), network, store, machine);
         let raft = raft.await.map_err(consensus_error)?;
@@ -167,6 +171,7 @@ impl Group {
             id,
             peers: peers.clone(),
             raft_metrics: raft.server_metrics(),
+            raft_data_metrics: raft.data_metrics(),
             raft,
             log,
             votes: storage.votes().clone(),
@@ -182,10 +187,12 @@ impl Group {
             command_check,
             forward_permits: Semaphore::new(FORWARDED_COMMANDS_MAX),
             rejoin: RejoinState::new(is_rejoining, settings.min_leader_term),
-            leader_contact: LeaderContact::new(settings.timing.election_max()),
+            leader_contact: LeaderContact::new(peers.failure_detector().now()),
+            member_contacts,
+            leading_since: Mutex::default(),
             heartbeat_cache: HeartbeatCache::new(heartbeat_invalidator.clone()),
             heartbeat_invalidator,
-            idle_heartbeats,
+            idle_heartbeats: IdleHeartbeats::default(),
             election_pause,
             read_index_requests: ReadIndexRequests::default(),
             trimmed_before,
@@ -196,9 +203,7 @@ impl Group {
             stage_timer,
         });
         peers.add(&group);
-        let (server, data) = (group.raft.server_metrics(), group.raft.data_metrics());
-        let quorum_loss_max = settings.timing.quorum_loss_max();
-        drop(varve_env::spawn_task(observe(Arc::downgrade(&group), server, data, quorum_loss_max, backoff)));
+        drop(varve_env::spawn_task(observe(Arc::downgrade(&group), group.raft.server_metrics())));
         drop(varve_env::spawn_task(run_maintenance(Arc::downgrade(&group), maintenance)));
         if is_rejoining {
             drop(varve_env::spawn_task(finish_rejoin(Arc::downgrade(&group), storage.clone())));
@@ -285,13 +290,18 @@ impl Group {
         self.leadership.subscribe()
     }
 
+    /// The leader and the term, however long the leader has been silent.
+    pub(super) fn last_leadership(&self) -> Leadership {
+        *self.leadership.borrow()
+    }
+
     /// Publishes the leader and the term, if they have changed.
     pub(super) fn set_leadership(&self, observed: Leadership) {
-        let before = *self.leadership.borrow();
+        let before = self.last_leadership();
         if observed == before || self.has_stopped() {
             return;
         }
-        self.leader_contact.record();
+        self.leader_contact.replace(self.peers.failure_detector().now());
         if observed.leader != before.leader {
             self.log_leader_change(before.leader, observed);
         }
@@ -346,7 +356,7 @@ impl Group {
 
     /// The leader, if it is known and was heard recently.
     pub(crate) fn leader(&self) -> Option<NodeId> {
-        self.if_recent(self.leadership.borrow().leader)
+        self.if_recent(self.last_leadership().leader)
     }
 
     /// High watermark, log start, term, and the leader as [`Group::leader`] returns it.
@@ -355,20 +365,19 @@ impl Group {
         Progress { leader: self.if_recent(progress.leader), ..progress }
     }
 
-    /// When [`Group::leader`] becomes `None` unless the leader is heard again; `None` if this node leads.
+    /// The earliest time at which [`Group::leader`] becomes `None`; `None` if this node leads.
     pub(crate) fn leader_known_until(&self) -> Option<Instant> {
-        self.leader().filter(|leader| *leader != self.node()).map(|_| self.leader_contact.expires_at())
+        let leader = self.leader().filter(|leader| *leader != self.node())?;
+        Some(Instant::now() + self.time_left_for(leader))
     }
 
     fn if_recent(&self, leader: Option<NodeId>) -> Option<NodeId> {
-        leader.filter(|leader| *leader == self.node() || self.leader_contact.is_recent())
+        leader.filter(|leader| *leader == self.node() || !self.time_left_for(*leader).is_zero())
     }
 
-    /// Records a message from the leader with this vote, unless it is of an earlier term.
-    pub(super) fn record_leader_contact(&self, vote: &RaftVote) {
-        if Term::new(vote.leader_id.term) >= self.leadership.borrow().term {
-            self.leader_contact.record();
-        }
+    /// For how much longer another leader may remain silent.
+    fn time_left_for(&self, leader: NodeId) -> Duration {
+        self.peers.failure_detector().time_left(leader, self.leader_contact.get(), self.timing.election_max())
     }
 
     /// Lets openraft accept new entries after the group was idle. Called before each write.

@@ -5,10 +5,9 @@ use super::peers::Peers;
 use super::types::{RaftLogId, RaftVote, Types};
 use super::unanswered::UnansweredBytes;
 use super::workarounds::commit_updates::delay_commit_updates;
-use super::workarounds::heartbeat_cache::HeartbeatContent;
-use super::workarounds::idle_heartbeats::IdleHeartbeats;
-use super::workarounds::leadership::QuorumBackoff;
+use super::workarounds::leadership::MemberContacts;
 use super::workarounds::slow_votes::VOTE_TIMEOUT;
+use crate::GroupTiming;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::{BoxStream, FuturesOrdered};
@@ -25,7 +24,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::Poll;
 use std::time::Duration;
-use varve_types::{NodeId, PartitionId};
+use varve_types::{NodeId, PartitionId, Term};
 
 /// Append requests in flight to one member. Each contains the entries of one read.
 const APPENDS_IN_FLIGHT_MAX: usize = 8;
@@ -49,10 +48,10 @@ const SLOWEST_LINK_BYTES_PER_MS: usize = 64;
 pub(crate) struct MemberClientFactory {
     pub(crate) peers: Peers,
     pub(crate) group: PartitionId,
-    pub(crate) backoff: Arc<QuorumBackoff>,
+    pub(crate) timing: GroupTiming,
+    pub(crate) contacts: Arc<MemberContacts>,
     /// See [`MemberClient::trimmed_before`].
     pub(crate) trimmed_before: Arc<AtomicU64>,
-    pub(crate) idle_heartbeats: Arc<IdleHeartbeats>,
 }
 
 /// The client for one member of one group.
@@ -61,71 +60,78 @@ pub(crate) struct MemberClient {
     peers: Peers,
     group: PartitionId,
     to: NodeId,
-    backoff: Arc<QuorumBackoff>,
+    timing: GroupTiming,
+    contacts: Arc<MemberContacts>,
     /// Entries before this index are not sent any more. openraft sends a snapshot instead.
     trimmed_before: Arc<AtomicU64>,
     /// The entries that this client has sent.
     unanswered_of_group: UnansweredBytes,
     /// Those that all groups have sent to the member.
     unanswered: UnansweredBytes,
-    /// Set if this client only sends heartbeats, which do not wait behind entries. Records the answers to them.
-    heartbeats: Option<Arc<IdleHeartbeats>>,
+    /// Whether this client only sends heartbeats, which do not wait behind entries.
+    sends_heartbeats: bool,
+}
+
+impl MemberClientFactory {
+    fn client(&self, to: NodeId) -> MemberClient {
+        MemberClient {
+            peers: self.peers.clone(),
+            group: self.group,
+            to,
+            timing: self.timing,
+            contacts: Arc::clone(&self.contacts),
+            trimmed_before: Arc::clone(&self.trimmed_before),
+            unanswered_of_group: UnansweredBytes::default(),
+            unanswered: self.peers.unanswered(to),
+            sends_heartbeats: false,
+        }
+    }
 }
 
 impl RaftNetworkFactory<Types> for MemberClientFactory {
     type Network = MemberClient;
 
     async fn new_client(&mut self, target: u64, _node: &()) -> MemberClient {
-        MemberClient::new(&self.peers, self.group, NodeId::new(target), &self.backoff, &self.trimmed_before)
+        self.client(NodeId::new(target))
     }
 
-    async fn new_heartbeat_client(&mut self, target: u64, node: &()) -> MemberClient {
-        let heartbeats = Some(Arc::clone(&self.idle_heartbeats));
-        MemberClient { heartbeats, ..self.new_client(target, node).await }
+    async fn new_heartbeat_client(&mut self, target: u64, _node: &()) -> MemberClient {
+        MemberClient { sends_heartbeats: true, ..self.client(NodeId::new(target)) }
     }
 }
 
 impl MemberClient {
-    fn new(
-        peers: &Peers,
-        group: PartitionId,
-        to: NodeId,
-        backoff: &Arc<QuorumBackoff>,
-        trimmed_before: &Arc<AtomicU64>,
-    ) -> Self {
-        Self {
-            peers: peers.clone(),
-            group,
-            to,
-            backoff: Arc::clone(backoff),
-            trimmed_before: Arc::clone(trimmed_before),
-            unanswered_of_group: UnansweredBytes::default(),
-            unanswered: peers.unanswered(to),
-            heartbeats: None,
-        }
-    }
-
-    /// Like [`MemberClient::call`], for entries and snapshots. They are not sent while [`QuorumBackoff`] pauses them, and
-    /// it records whether they are answered.
+    /// Like [`MemberClient::call`], for the entries and snapshots of the leader with this vote. They are not sent while
+    /// [`MemberContacts`] pauses them, and it records how they are answered.
     fn call_as_leader(
         &self,
+        vote: RaftVote,
         request: Request,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Response, PeerError>> {
         if let Some(error) = self.backoff_error() {
             return futures::future::ready(Err(error)).boxed();
         }
-        let (backoff, member) = (Arc::clone(&self.backoff), self.to);
+        let peers = self.peers.clone();
+        let contacts = Arc::clone(&self.contacts);
+        let member = self.to;
         let record = move |answer: &Result<Response, PeerError>| {
             let is_lost = matches!(answer, Err(PeerError::Unreachable { .. } | PeerError::NotSent { .. }));
-            backoff.record_request(member, !is_lost);
+            contacts.record_delivery(member, !is_lost);
+            if let Ok(Response::Append(AppendAnswer::Accepted | AppendAnswer::Conflict)) = answer {
+                contacts.record_answer(
+                    member,
+                    Term::new(vote.leader_id.term),
+                    peers.failure_detector().now(),
+                );
+            }
         };
         self.call(request, timeout).inspect(record).boxed()
     }
 
     /// The error for a request that is not sent because the leader has lost its quorum.
     fn backoff_error(&self) -> Option<PeerError> {
-        self.backoff.is_paused().then(|| {
+        self.contacts.is_paused().then(|| {
             let reason = "this leader has lost its quorum and pauses its requests".to_owned();
             PeerError::NotSent { node: self.to, reason }
         })
@@ -153,28 +159,30 @@ impl MemberClient {
         .boxed()
     }
 
-    /// Sends a heartbeat, in a frame with those of other groups, and records the answer.
-    async fn heartbeat(
-        self,
-        idle_heartbeats: Arc<IdleHeartbeats>,
-        request: AppendEntriesRequest<Types>,
-        time_max: Duration,
-    ) -> Result<AppendAnswer, RPCError<Types>> {
-        let content = HeartbeatContent::of(&request);
+    /// Sends a request for a vote or a pre-vote.
+    async fn request_vote(&self, request: Request) -> Result<VoteResponse<Types>, RPCError<Types>> {
+        let is_running = self.peers.failure_detector().is_heard(self.to, self.timing.election_max());
+        let _awaited = is_running.then(|| self.contacts.await_vote());
+        match self.call(request, VOTE_TIMEOUT).await {
+            Ok(Response::Vote(response)) => Ok(response),
+            other => Err(unexpected(other).into()),
+        }
+    }
+
+    /// Sends a heartbeat, in a frame with those of other groups.
+    async fn heartbeat(self, request: AppendEntriesRequest<Types>) -> Result<AppendAnswer, RPCError<Types>> {
         let answer = match self.backoff_error() {
             Some(error) => Err(error),
-            None => self.peers.heartbeat(self.to, self.group, request, time_max).await,
+            None => self.peers.heartbeat(self.to, self.group, request).await,
         };
         let answer = match answer {
             // openraft would count the member towards the quorum.
-            Ok(AppendAnswer::Accepted | AppendAnswer::Conflict) if self.backoff.is_unreached(self.to) => {
+            Ok(AppendAnswer::Accepted | AppendAnswer::Conflict) if self.contacts.is_unreached(self.to) => {
                 let reason = "it answers heartbeats, but receives no entries".to_owned();
                 Err(PeerError::Unreachable { node: self.to, reason })
             }
             answer => answer,
         };
-        let is_accepted = matches!(answer, Ok(AppendAnswer::Accepted));
-        idle_heartbeats.record(self.to, content, is_accepted);
         answer.map_err(|error| Unreachable::new(&error).into())
     }
 
@@ -188,7 +196,7 @@ impl MemberClient {
         let time_max = APPEND_TIMEOUT + transfer_time(self.unanswered.get());
         let answer = match self.trimmed_error(&request) {
             Some(error) => futures::future::ready(Err(error)).boxed(),
-            None => self.call_as_leader(Request::Append(request), time_max),
+            None => self.call_as_leader(request.vote, Request::Append(request), time_max),
         };
         async move {
             let answer = answer.await;
@@ -259,16 +267,16 @@ impl RaftNetworkV2<Types> for MemberClient {
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> BoxFuture<'s, Result<BoxStream<'s, Result<AppendResult<Types>, RPCError<Types>>>, RPCError<Types>>>
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
     {
         let client = self.clone();
-        let answers = if let Some(idle_heartbeats) = self.heartbeats.clone() {
+        let answers = if self.sends_heartbeats {
             let answers = input.then(move |request| {
-                let (previous, time_max) = (request.prev_log_id, option.hard_ttl());
-                let answer = client.clone().heartbeat(Arc::clone(&idle_heartbeats), request, time_max);
+                let previous = request.prev_log_id;
+                let answer = client.clone().heartbeat(request);
                 async move { to_append_result(answer.await?, previous, previous) }
             });
             answers.boxed()
@@ -283,21 +291,15 @@ impl RaftNetworkV2<Types> for MemberClient {
         request: VoteRequest<Types>,
         _option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        match self.call(Request::Vote(request), VOTE_TIMEOUT).await {
-            Ok(Response::Vote(response)) => Ok(response),
-            other => Err(unexpected(other).into()),
-        }
+        self.request_vote(Request::Vote(request)).await
     }
 
     async fn pre_vote(
         &mut self,
         request: VoteRequest<Types>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        match self.call(Request::PreVote(request), option.soft_ttl()).await {
-            Ok(Response::Vote(response)) => Ok(response),
-            other => Err(unexpected(other).into()),
-        }
+        self.request_vote(Request::PreVote(request)).await
     }
 
     async fn full_snapshot(
@@ -308,7 +310,7 @@ impl RaftNetworkV2<Types> for MemberClient {
         _option: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
         let time_max = SNAPSHOT_TIMEOUT + transfer_time(snapshot.snapshot.len());
-        let answer = self.call_as_leader(Request::Snapshot(vote, snapshot), time_max);
+        let answer = self.call_as_leader(vote, Request::Snapshot(vote, snapshot), time_max);
         tokio::select! {
             biased;
             closed = cancel => Err(closed.into()),
@@ -373,7 +375,7 @@ mod tests {
     use tokio::sync::watch;
     use varve_env::ManualClock;
     use varve_storage::{Entry, LogId};
-    use varve_types::{Index, Term, Timestamp};
+    use varve_types::{Index, Timestamp};
 
     const MIB: usize = 1024 * 1024;
 
@@ -382,8 +384,14 @@ mod tests {
     }
 
     fn client(peers: &Peers, group: u64) -> MemberClient {
-        let backoff = Arc::new(QuorumBackoff::new(Duration::from_secs(1)));
-        MemberClient::new(peers, PartitionId::new(group), NodeId::new(2), &backoff, &Arc::default())
+        let factory = MemberClientFactory {
+            peers: peers.clone(),
+            group: PartitionId::new(group),
+            timing: GroupTiming::default(),
+            contacts: Arc::new(MemberContacts::new(Duration::from_secs(1))),
+            trimmed_before: Arc::default(),
+        };
+        factory.client(NodeId::new(2))
     }
 
     /// A request with one entry.

@@ -43,24 +43,19 @@ const CHANGE_RETRY_PAUSE: Duration = Duration::from_millis(10);
 impl Group {
     /// The replication state of the other members. Empty unless this replica leads.
     pub(crate) fn followers(&self) -> BTreeMap<NodeId, FollowerState> {
-        if self.leading().is_none() {
-            return BTreeMap::new();
-        }
+        let Some(term) = self.leading() else { return BTreeMap::new() };
         let last = self.log().last_log_id().map(|last| last.index);
-        let metrics = self.raft().data_metrics();
-        let metrics = metrics.borrow_watched();
+        let metrics = self.raft_data_metrics.borrow_watched();
         let Some(replication) = &metrics.replication else { return BTreeMap::new() };
-        let idle_answer = self.idle_heartbeats().last_answer_age();
+        let now = self.peers().failure_detector().now();
         let mut followers = BTreeMap::new();
         for (node, matched) in replication.iter().filter(|(node, _)| **node != self.node().get()) {
             let matched = matched.as_ref().map(|log_id| Index::new(log_id.index));
-            // When the leader sent the newest message that the node has answered.
-            let answered = metrics.heartbeat.as_ref().and_then(|times| times.get(node).copied().flatten());
-            let silent_for = answered.map(|sent| sent.elapsed());
+            let answered = self.member_contacts.last_answer(NodeId::new(*node), term);
             let state = FollowerState {
                 matched,
                 lag_entries: lag_entries(last, matched),
-                silent_for: silent_for.map(|silent| idle_answer.map_or(silent, |idle| idle.min(silent))),
+                silent_for: answered.map(|answered| now.saturating_sub(answered)),
             };
             followers.insert(NodeId::new(*node), state);
         }

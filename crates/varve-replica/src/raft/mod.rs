@@ -7,6 +7,7 @@
 //! - `log_store` and `state_machine` implement openraft's storage traits.
 //! - `membership` changes the members and transfers leadership.
 //! - `peers`, `member_client`, `unanswered`, `messages`, `wire` and `network` are the communication between members.
+//! - `failure_detector` decides when another node has been silent for too long.
 //! - `clocks` determines the append times.
 //! - `workarounds` compensates for limits of openraft with thousands of groups on one node, with slow disks, and with
 //!   replicas that lose their log.
@@ -15,6 +16,7 @@
 
 mod clocks;
 mod commands;
+mod failure_detector;
 #[cfg(any(test, feature = "testing"))]
 pub(crate) mod fuzzing;
 mod group;

@@ -1,10 +1,12 @@
 //! The consensus groups of a node, and their access to other nodes.
 
 use super::clocks::Clocks;
+use super::failure_detector::FailureDetector;
 use super::group::Group;
 use super::messages::{PeerError, PeerRequest, PeerResponse, Request, Response};
 use super::network::PeerNetwork;
 use super::unanswered::UnansweredBytes;
+use super::workarounds::elections::ELECTIONS_MAX;
 use super::workarounds::heartbeat_frames::HeartbeatSender;
 use super::workarounds::heartbeat_timer::HeartbeatTimer;
 use crate::erased_arc::ErasedArc;
@@ -12,7 +14,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError, RwLock, Weak};
 use std::time::Duration;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use varve_env::WallClock;
 use varve_net::PeerLane;
 use varve_types::{NodeId, PartitionId, Timestamp};
@@ -34,6 +36,7 @@ struct Inner {
     groups: RwLock<BTreeMap<PartitionId, Weak<Group>>>,
     heartbeat_timer: Arc<HeartbeatTimer>,
     heartbeats: HeartbeatSender,
+    election_turns: Semaphore,
     /// Incremented by each change of a leader in any group.
     leaderships: watch::Sender<u64>,
     clocks: Clocks,
@@ -51,6 +54,7 @@ impl Peers {
             groups: RwLock::default(),
             heartbeat_timer: Arc::default(),
             heartbeats: HeartbeatSender::default(),
+            election_turns: Semaphore::new(ELECTIONS_MAX),
             leaderships: watch::Sender::new(0),
             clocks: Clocks::new(clock),
             unanswered: Mutex::default(),
@@ -104,7 +108,7 @@ impl Peers {
         request: PeerRequest,
     ) -> Result<PeerResponse, PeerError> {
         let lane = request.lane();
-        self.record_clock(from, lane, request.sent);
+        self.record_message(from, lane, request.sent);
         let response = match request.request {
             Request::Heartbeats(heartbeats) => Response::Heartbeats(self.answer_heartbeats(heartbeats).await),
             request => self.answer_for(group, request, lane).await?,
@@ -139,6 +143,15 @@ impl Peers {
         &self.0.heartbeats
     }
 
+    pub(super) fn failure_detector(&self) -> &FailureDetector {
+        &self.0.heartbeat_timer.failure_detector
+    }
+
+    /// Has a permit for each election that this node may run.
+    pub(super) fn election_turns(&self) -> &Semaphore {
+        &self.0.election_turns
+    }
+
     /// Sends a request to another node's replica of a group. The caller sets a timeout.
     pub(super) fn call(
         &self,
@@ -152,7 +165,7 @@ impl Peers {
         let this = self.clone();
         async move {
             let PeerResponse { response, sent } = called.await?;
-            this.record_clock(to, lane, sent);
+            this.record_message(to, lane, sent);
             Ok(response)
         }
     }
@@ -163,9 +176,11 @@ impl Peers {
         unanswered.entry(node).or_default().clone()
     }
 
-    /// Records another node's clock. Only control messages are fresh enough; others may have waited behind entries.
-    fn record_clock(&self, node: NodeId, lane: PeerLane, sent: Timestamp) {
+    /// Records that another node runs, and its clock. Only control messages are fresh enough; others may have waited
+    /// behind entries.
+    fn record_message(&self, node: NodeId, lane: PeerLane, sent: Timestamp) {
         if lane == PeerLane::Control && node != self.0.node {
+            self.failure_detector().record_message(node);
             self.0.clocks.record(node, sent);
         }
     }

@@ -18,7 +18,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
 use varve_env::disk::FaultyDisk;
 use varve_env::{Blocking, Env, SeededEntropy, TaskSpawn};
 use varve_storage::{PartitionConfig, PartitionLog, Storage, StorageConfig};
@@ -61,7 +63,7 @@ pub(super) async fn start_replica_on(
 
 /// Starts one replica of a group on each of three nodes. They use no threads, because a test with paused time would not
 /// wait for them: the time advances whenever all tasks wait.
-pub(super) async fn start_replicas(
+async fn start_replicas(
     network: &MemoryNetwork,
     timing: GroupTiming,
 ) -> BTreeMap<NodeId, (Storage, Arc<Group>)> {
@@ -83,6 +85,47 @@ pub(super) async fn start_replicas(
         replicas.insert(node, (storage, group));
     }
     replicas
+}
+
+/// A group of three replicas that has become idle, and its leader.
+pub(super) struct IdleGroup {
+    pub(super) network: MemoryNetwork,
+    pub(super) replicas: BTreeMap<NodeId, (Storage, Arc<Group>)>,
+    pub(super) leader: NodeId,
+}
+
+impl IdleGroup {
+    pub(super) async fn start() -> Self {
+        let network = MemoryNetwork::new(Arc::new(SeededEntropy::new(1)));
+        let replicas = start_replicas(&network, GroupTiming::default()).await;
+        let leader = until("the group is idle", || {
+            let is_idle =
+                |group: &Group| group.leading().is_some() && group.idle_heartbeats().openraft_sleeps();
+            replicas.iter().find(|(_, (_, group))| is_idle(group)).map(|(node, _)| *node)
+        });
+        let leader = leader.await;
+        Self { network, replicas, leader }
+    }
+
+    pub(super) fn leader(&self) -> &Arc<Group> {
+        &self.replicas[&self.leader].1
+    }
+
+    pub(super) fn followers(&self) -> impl Iterator<Item = &Arc<Group>> {
+        self.replicas.values().map(|(_, group)| group).filter(|group| group.node() != self.leader)
+    }
+}
+
+/// Waits until `look` returns a value.
+pub(super) async fn until<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
+    let deadline = Instant::now() + Duration::from_secs(30);
+    loop {
+        if let Some(found) = look() {
+            return found;
+        }
+        assert!(Instant::now() < deadline, "timed out waiting until {what}");
+        sleep(Duration::from_millis(5)).await;
+    }
 }
 
 struct Builder;

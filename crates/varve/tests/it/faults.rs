@@ -4,6 +4,7 @@
 //! [`Fleet`] runs the processes, [`Load`] the clients, and [`Recorder`] records their requests, which `varve-check`
 //! checks at the end.
 
+mod cpu_limit;
 mod direct;
 mod fleet;
 mod full_disk;

@@ -2,7 +2,7 @@
 //!
 //! The heartbeats of an idle leader are identical, and so are the answers. This cache answers a heartbeat that openraft
 //! has already accepted. That is safe as long as the replica has neither voted nor truncated entries since:
-//! [`CacheInvalidator`] is called before either happens. It is also called when openraft's election timer starts.
+//! [`CacheInvalidator`] is called before either happens. It is also called when the replica starts an election.
 //!
 //! openraft therefore does not know that the leader still exists. [`Group`](crate::raft::group::Group) applies the two
 //! rules that depend on it: a replica that hears its leader starts no election, and votes for no other candidate.
@@ -37,7 +37,7 @@ pub(crate) struct HeartbeatContent {
 }
 
 impl HeartbeatContent {
-    pub(crate) fn of(heartbeat: &Heartbeat) -> Self {
+    fn of(heartbeat: &Heartbeat) -> Self {
         let AppendEntriesRequest { vote, prev_log_id, leader_commit, .. } = heartbeat;
         Self { vote: *vote, prev_log_id: *prev_log_id, leader_commit: *leader_commit }
     }

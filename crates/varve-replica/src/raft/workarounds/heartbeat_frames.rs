@@ -5,7 +5,6 @@
 //! delay, and a busy one gets few frames. For a slow node, only the newest heartbeat of each group is kept.
 
 use super::heartbeat_cache::CacheLookup;
-use super::idle_heartbeats::RepeatedHeartbeat;
 use crate::raft::messages::{AppendAnswer, PeerError, Request, Response};
 use crate::raft::peers::Peers;
 use crate::raft::types::Types;
@@ -16,7 +15,7 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::oneshot;
-use varve_types::{NodeId, PartitionId};
+use varve_types::{NodeId, PartitionId, Term};
 
 /// Maximum number of heartbeats in one frame.
 pub(crate) const HEARTBEATS_MAX: usize = 1024;
@@ -29,6 +28,9 @@ const YIELDS_MAX: usize = 16;
 const ANSWER_TIME_MAX: Duration = Duration::from_millis(50);
 /// How long a slower group may continue. Its answer is then cached for its next heartbeat.
 const BACKGROUND_TIME_MAX: Duration = Duration::from_secs(6);
+/// How long a node may take to answer a frame. A late answer still shows that the node follows its leaders, and a slow
+/// node gets no further frames while [`FRAMES_IN_FLIGHT_MAX`] are unanswered.
+const FRAME_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A heartbeat: an append request without entries.
 pub(crate) type Heartbeat = AppendEntriesRequest<Types>;
@@ -54,9 +56,8 @@ struct SendQueue {
 #[derive(Debug)]
 struct QueuedHeartbeat {
     heartbeat: Heartbeat,
-    /// How long the caller waits for the answer.
-    timeout: Duration,
-    answer: oneshot::Sender<HeartbeatResult>,
+    /// `None` for the heartbeat of an idle group, which openraft has not sent.
+    answer: Option<oneshot::Sender<HeartbeatResult>>,
 }
 
 impl SendQueue {
@@ -90,48 +91,35 @@ impl HeartbeatSender {
 }
 
 impl Peers {
-    /// Sends a group's heartbeat to another node, in a frame with those of other groups.
+    /// Sends a heartbeat of openraft to another node, in a frame with those of other groups.
     pub(crate) async fn heartbeat(
         &self,
         to: NodeId,
         group: PartitionId,
         heartbeat: Heartbeat,
-        timeout: Duration,
     ) -> HeartbeatResult {
         let (answer, answered) = oneshot::channel();
-        let begins_frame = {
-            let mut queues = self.heartbeats().lock();
-            let queue = queues.entry(to).or_default();
-            drop(queue.waiting.insert(group, QueuedHeartbeat { heartbeat, timeout, answer }));
-            queue.begin_frame()
-        };
-        if begins_frame {
-            drop(varve_env::spawn_task(send_frames(self.clone(), to)));
-        }
+        self.enqueue_heartbeat(to, group, QueuedHeartbeat { heartbeat, answer: Some(answer) });
         let replaced =
             |_| Err(PeerError::NotSent { node: to, reason: "a newer heartbeat was sent".to_owned() });
         answered.await.unwrap_or_else(replaced)
     }
 
-    /// Sends the heartbeats of idle groups to another node, and records which ones it accepts.
-    pub(crate) async fn repeat_heartbeats(
-        &self,
-        to: NodeId,
-        repeated: Vec<RepeatedHeartbeat>,
-        timeout: Duration,
-    ) {
-        for repeated in repeated.chunks(HEARTBEATS_MAX) {
-            let heartbeats =
-                repeated.iter().map(|repeated| (repeated.group, repeated.content.to_heartbeat())).collect();
-            // Without an answer, openraft sends the next heartbeat of these groups.
-            let answers = exchange(self, to, heartbeats, timeout).await.unwrap_or_default();
-            for (repeated, answer) in repeated.iter().zip(answers) {
-                if let Some(AppendAnswer::Accepted) = answer
-                    && let Some(group) = self.group(repeated.group)
-                {
-                    group.idle_heartbeats().record_repetition(repeated.sent);
-                }
-            }
+    /// Like [`Peers::heartbeat`], for an idle group.
+    pub(super) fn send_idle_heartbeat(&self, to: NodeId, group: PartitionId, heartbeat: Heartbeat) {
+        self.enqueue_heartbeat(to, group, QueuedHeartbeat { heartbeat, answer: None });
+    }
+
+    fn enqueue_heartbeat(&self, to: NodeId, group: PartitionId, new: QueuedHeartbeat) {
+        let mut queues = self.heartbeats().lock();
+        let queue = queues.entry(to).or_default();
+        // A write or a linearizable read may wait for the heartbeat of openraft.
+        if new.answer.is_none() && queue.waiting.get(&group).is_some_and(|old| old.answer.is_some()) {
+            return;
+        }
+        drop(queue.waiting.insert(group, new));
+        if queue.begin_frame() {
+            drop(varve_env::spawn_task(send_frames(self.clone(), to)));
         }
     }
 
@@ -198,21 +186,41 @@ async fn send_frames(peers: Peers, to: NodeId) {
 
 /// Sends one frame and distributes its answers.
 async fn send_frame(peers: &Peers, to: NodeId, taken: BTreeMap<PartitionId, QueuedHeartbeat>) {
-    let Some(timeout) = taken.values().map(|waiting| waiting.timeout).max() else { return };
     let mut heartbeats = Vec::with_capacity(taken.len());
-    let mut answers = Vec::with_capacity(taken.len());
-    for (group, QueuedHeartbeat { heartbeat, answer, .. }) in taken {
+    let mut senders = Vec::with_capacity(taken.len());
+    for (group, QueuedHeartbeat { heartbeat, answer }) in taken {
+        senders.push((group, Term::new(heartbeat.vote.leader_id.term), answer));
         heartbeats.push((group, heartbeat));
-        answers.push((group, answer));
     }
-    match exchange(peers, to, heartbeats, timeout).await {
-        Ok(found) => {
-            for ((partition, answer), found) in answers.into_iter().zip(found) {
-                let none = || PeerError::Rejected { partition, reason: "it does not respond".to_owned() };
-                drop(answer.send(found.ok_or_else(none)));
+    let detector = peers.failure_detector();
+    let sent = detector.now();
+    let answers = match exchange(peers, to, heartbeats).await {
+        Ok(answers) => answers,
+        Err(error) => {
+            for waiting in senders.into_iter().filter_map(|(_, _, waiting)| waiting) {
+                drop(waiting.send(Err(error.clone())));
             }
+            return;
         }
-        Err(error) => answers.into_iter().for_each(|(_, answer)| drop(answer.send(Err(error.clone())))),
+    };
+    let now = detector.now();
+    let mut timing = None;
+    for ((partition, term, waiting), answer) in senders.into_iter().zip(answers) {
+        let Some(group) = peers.group(partition) else { continue };
+        timing = Some(group.timing);
+        if let Some(AppendAnswer::Accepted | AppendAnswer::Conflict) = answer {
+            group.member_contacts.record_answer(to, term, now);
+        }
+        if let Some(waiting) = waiting {
+            let none = || PeerError::Rejected { partition, reason: "it does not respond".to_owned() };
+            drop(waiting.send(answer.ok_or_else(none)));
+        } else if let Some(AppendAnswer::Conflict | AppendAnswer::HigherVote(_)) = answer {
+            // openraft has to get this answer itself.
+            group.trigger_heartbeat();
+        }
+    }
+    if timing.is_some_and(|timing| detector.has_expired(to, sent, timing.election_max())) {
+        detector.record_late_message(to);
     }
 }
 
@@ -221,15 +229,14 @@ async fn exchange(
     peers: &Peers,
     to: NodeId,
     heartbeats: Vec<(PartitionId, Heartbeat)>,
-    timeout: Duration,
 ) -> Result<Vec<Option<AppendAnswer>>, PeerError> {
     let count = heartbeats.len();
     let called = peers.call(to, NO_GROUP, Request::Heartbeats(heartbeats));
     let unreachable = |reason: String| PeerError::Unreachable { node: to, reason };
-    match tokio::time::timeout(timeout, called).await {
+    match tokio::time::timeout(FRAME_TIMEOUT, called).await {
         Ok(Ok(Response::Heartbeats(answers))) if answers.len() == count => Ok(answers),
         Ok(Ok(_)) => Err(unreachable("the response has another type than the request".to_owned())),
         Ok(Err(error)) => Err(error),
-        Err(_) => Err(unreachable(format!("no answer within {} ms", timeout.as_millis()))),
+        Err(_) => Err(unreachable(format!("no answer within {} ms", FRAME_TIMEOUT.as_millis()))),
     }
 }

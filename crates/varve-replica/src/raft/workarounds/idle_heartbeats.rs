@@ -1,131 +1,67 @@
-//! Repeats the heartbeats of idle groups without openraft.
+//! Sends the heartbeats of idle groups without openraft.
 //!
-//! openraft handles each heartbeat in several tasks, which was most of the cost of thousands of idle groups. When the
-//! log of a group has not changed for some time, and all members have accepted the same heartbeat, it is repeated here.
-//! If a member does not answer, or the log changes, openraft sends the heartbeats again.
+//! openraft handles each heartbeat in several tasks, which was most of the cost of thousands of idle groups. It needs
+//! the answers only to accept new entries. So a group that is not written to sends its heartbeats here, also after an
+//! election and while a member is silent: a node that lacks processor time must not get more work.
 //!
 //! Meanwhile, openraft does not know that a majority still answers, and would reject new entries. Therefore
-//! [`Group::wake`](crate::raft::group::Group::wake) is called before each write.
+//! [`Group::wake`] is called before each write.
 
 use super::heartbeat_cache::HeartbeatContent;
-use std::collections::BTreeSet;
+use crate::raft::group::Group;
+use crate::raft::types::{RaftLogId, RaftVote, from_raft, to_raft};
+use futures::FutureExt;
+use openraft::async_runtime::watch::WatchReceiver;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
-use varve_types::{NodeId, PartitionId, Term};
+use varve_storage::LogId;
+use varve_types::{NodeId, Term};
 
-/// The heartbeats that a leader can repeat.
+/// Decides whether a leader sends its heartbeats without openraft.
 #[derive(Debug, Default)]
 pub(crate) struct IdleHeartbeats {
     state: Mutex<IdleState>,
-    /// Whether a heartbeat was repeated since the last call of [`IdleHeartbeats::set_awake`]. openraft may not know
-    /// that a majority still answers.
+    /// Whether a heartbeat was sent without openraft since the last call of [`IdleHeartbeats::set_awake`]. openraft may
+    /// not know that a majority still answers.
     openraft_sleeps: AtomicBool,
 }
 
 #[derive(Debug, Default)]
 struct IdleState {
-    last: Option<ConfirmedHeartbeat>,
-    /// When the last repetition was sent, and how many members have not accepted it yet.
-    repetition: Option<(Instant, usize)>,
-    /// When the last repetition was sent that all members have accepted.
-    answered: Option<Instant>,
+    /// The end of the log at the last heartbeat.
+    last: Option<LogId>,
+    /// When the log has last grown within a term. The first entry of a term does not count.
+    written: Option<Instant>,
     /// The last term in which this leader has begun to transfer its leadership.
     transferred_in: Option<Term>,
 }
 
-/// The last heartbeat of openraft that was accepted.
-#[derive(Debug)]
-struct ConfirmedHeartbeat {
-    content: HeartbeatContent,
-    /// The members that have accepted it.
-    members: BTreeSet<NodeId>,
-    /// When the first one has.
-    since: Instant,
-}
-
-/// A heartbeat that is sent without openraft.
-#[derive(Debug)]
-pub(crate) struct RepeatedHeartbeat {
-    pub(crate) group: PartitionId,
-    pub(crate) content: HeartbeatContent,
-    pub(crate) sent: Instant,
-}
-
 impl IdleHeartbeats {
-    /// Records the answer of a member to a heartbeat of openraft.
-    pub(crate) fn record(&self, member: NodeId, content: HeartbeatContent, is_accepted: bool) {
-        let mut state = self.lock();
-        match &mut state.last {
-            Some(last) if last.content == content => {
-                if is_accepted {
-                    last.members.insert(member);
-                } else {
-                    last.members.remove(&member);
-                }
-            }
-            _ if is_accepted => {
-                let members = BTreeSet::from([member]);
-                state.last = Some(ConfirmedHeartbeat { content, members, since: Instant::now() });
-            }
-            _ => {}
-        }
-    }
-
-    /// Begins a repetition of the heartbeat with this content, and returns its time. Returns `None` if openraft must
-    /// send the heartbeat:
-    ///
-    /// - if a member has not accepted it yet, or has not answered its last repetition;
-    /// - if it was first accepted less than `idle_after` ago;
-    /// - in a term that was passed to [`IdleHeartbeats::stop`].
-    pub(crate) fn repeat(
-        &self,
-        content: HeartbeatContent,
-        members: &BTreeSet<NodeId>,
-        idle_after: Duration,
-    ) -> Option<Instant> {
+    /// Whether the next heartbeat is sent without openraft: the log, which ends at `last`, has not grown for
+    /// `idle_after`, and `term` was not passed to [`IdleHeartbeats::stop`].
+    fn begin_heartbeat(&self, term: Term, last: Option<LogId>, idle_after: Duration) -> bool {
         let now = Instant::now();
         let mut state = self.lock();
-        let is_answered = state.repetition.take().is_none_or(|(_, unanswered)| unanswered == 0);
-        if state.transferred_in == Some(Term::new(content.vote.leader_id.term)) {
-            return None;
+        let before = std::mem::replace(&mut state.last, last);
+        if before != last && before.is_some_and(|before| before.term == term) {
+            state.written = Some(now);
         }
-        let last = state.last.as_mut()?;
-        if !is_answered {
-            last.members.clear();
+        let is_idle = state.transferred_in != Some(term)
+            && state.written.is_none_or(|written| now - written >= idle_after);
+        if is_idle {
+            self.openraft_sleeps.store(true, Ordering::Relaxed);
         }
-        if last.content != content || last.members != *members || now - last.since < idle_after {
-            return None;
-        }
-        state.repetition = Some((now, members.len()));
-        self.openraft_sleeps.store(true, Ordering::Relaxed);
-        Some(now)
+        is_idle
     }
 
-    /// Repeats no more heartbeats in this term, because the leader transfers its leadership. openraft then sends none
+    /// Sends no more heartbeats in this term, because the leader transfers its leadership. openraft then sends none
     /// either, and accepts no more entries. If the transfer fails, the other members must elect a leader.
     pub(crate) fn stop(&self, term: Term) {
         self.lock().transferred_in = Some(term);
         // This leader no longer rejects other candidates.
         self.set_awake();
-    }
-
-    /// Records that another member has accepted the repetition that was sent at `sent`.
-    pub(crate) fn record_repetition(&self, sent: Instant) {
-        let mut state = self.lock();
-        let Some((last, unanswered)) = &mut state.repetition else { return };
-        if *last == sent {
-            *unanswered = unanswered.saturating_sub(1);
-            if *unanswered == 0 {
-                state.answered = Some(sent);
-            }
-        }
-    }
-
-    /// Time since the last repetition that all members have accepted was sent; `None` if there is none.
-    pub(crate) fn last_answer_age(&self) -> Option<Duration> {
-        self.lock().answered.map(|sent| sent.elapsed())
     }
 
     pub(crate) fn openraft_sleeps(&self) -> bool {
@@ -142,119 +78,101 @@ impl IdleHeartbeats {
     }
 }
 
+impl Group {
+    /// Sends a heartbeat to each member, if this replica leads.
+    pub(super) fn send_heartbeats(&self) {
+        let vote = {
+            let metrics = self.raft_metrics.borrow_watched();
+            if !metrics.state.is_leader() {
+                return;
+            }
+            metrics.vote
+        };
+        self.update_leadership();
+        // A blocked openraft would only accumulate requests.
+        if self.is_blocked_by_disk() || self.member_contacts.is_paused() {
+            return;
+        }
+        let term = Term::new(vote.leader_id.term);
+        let applied = self.applied.borrow().last.map(to_raft);
+        let metrics = self.raft_data_metrics.borrow_watched();
+        let members = metrics.replication.iter().flatten();
+        let mut others = members.filter(|(node, _)| **node != self.node().get()).peekable();
+        if others.peek().is_none() {
+            return;
+        }
+        if !self.idle_heartbeats().begin_heartbeat(term, self.log().last_log_id(), self.timing.idle_after()) {
+            return self.trigger_heartbeat();
+        }
+        for (node, matched) in others {
+            let heartbeat = idle_heartbeat(vote, *matched, applied).to_heartbeat();
+            self.peers().send_idle_heartbeat(NodeId::new(*node), self.id(), heartbeat);
+        }
+    }
+
+    /// Lets openraft send a heartbeat.
+    pub(super) fn trigger_heartbeat(&self) {
+        // If openraft's queue is full, it is blocked and could not send heartbeats anyway.
+        drop(tokio::task::unconstrained(self.raft().trigger().heartbeat()).now_or_never());
+    }
+}
+
+/// The heartbeat that openraft would send to a member whose log matches up to `matched`.
+///
+/// The arguments are read at different times, and the term can change in between. So only entries of the leader's own
+/// term are named: they were certainly in its log.
+fn idle_heartbeat(
+    vote: RaftVote,
+    matched: Option<RaftLogId>,
+    applied: Option<RaftLogId>,
+) -> HeartbeatContent {
+    let is_own = |entry: &RaftLogId| from_raft(entry).term == Term::new(vote.leader_id.term);
+    let prev_log_id = matched.filter(is_own);
+    HeartbeatContent { vote, prev_log_id, leader_commit: prev_log_id.min(applied.filter(is_own)) }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::group::Group;
     use crate::raft::messages::{Request, Response};
-    use crate::raft::tests::start_replicas;
-    use crate::raft::types::{RaftVote, to_raft};
+    use crate::raft::tests::{IdleGroup, until};
     use crate::raft::workarounds::heartbeat_cache::CacheLookup;
-    use crate::{GroupTiming, MemoryNetwork};
-    use futures::FutureExt;
-    use openraft::async_runtime::watch::WatchReceiver;
     use openraft::impls::leader_id_std::LeaderId;
     use openraft::raft::VoteRequest;
-    use std::collections::BTreeMap;
-    use std::sync::Arc;
-    use tokio::time::advance;
-    use varve_env::SeededEntropy;
-    use varve_storage::{Entry, LogId, Storage};
+    use tokio::time::{advance, sleep};
+    use varve_storage::Entry;
     use varve_types::{Index, Offset, Timestamp};
 
     const IDLE_AFTER: Duration = Duration::from_secs(1);
-    const FIRST: NodeId = NodeId::new(2);
-    const SECOND: NodeId = NodeId::new(3);
 
-    fn content(index: u64) -> HeartbeatContent {
-        let vote = RaftVote { leader_id: LeaderId { term: 1, voted_for: 1 }, committed: true };
-        let last = Some(to_raft(LogId::new(Term::new(1), Index::new(index))));
-        HeartbeatContent { vote, prev_log_id: last, leader_commit: last }
-    }
-
-    fn repeat(heartbeats: &IdleHeartbeats, index: u64) -> Option<Instant> {
-        heartbeats.repeat(content(index), &BTreeSet::from([FIRST, SECOND]), IDLE_AFTER)
-    }
-
-    fn accept(heartbeats: &IdleHeartbeats, index: u64) {
-        for member in [FIRST, SECOND] {
-            heartbeats.record(member, content(index), true);
-        }
+    fn entry(term: u64, index: u64) -> Option<LogId> {
+        Some(LogId::new(Term::new(term), Index::new(index)))
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_heartbeat_is_repeated_once_the_group_is_idle() {
+    async fn openraft_sends_the_heartbeats_only_after_a_write() {
         let heartbeats = IdleHeartbeats::default();
-        accept(&heartbeats, 5);
-        assert_eq!(repeat(&heartbeats, 5), None);
-        advance(IDLE_AFTER).await;
-        assert!(repeat(&heartbeats, 5).is_some());
+        let is_idle =
+            |term, index| heartbeats.begin_heartbeat(Term::new(term), entry(term, index), IDLE_AFTER);
+        assert!(is_idle(1, 5));
         assert!(heartbeats.openraft_sleeps());
-        assert_eq!(repeat(&heartbeats, 6), None, "the log has changed");
-        accept(&heartbeats, 6);
-        assert_eq!(repeat(&heartbeats, 6), None);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn openraft_sends_the_heartbeats_if_a_member_does_not_answer() {
-        let heartbeats = IdleHeartbeats::default();
-        accept(&heartbeats, 5);
+        assert!(!is_idle(1, 6));
         advance(IDLE_AFTER).await;
-        let first = repeat(&heartbeats, 5).unwrap();
-        heartbeats.record_repetition(first);
-        assert_eq!(heartbeats.last_answer_age(), None);
-        heartbeats.record_repetition(first);
-        advance(IDLE_AFTER).await;
-        assert_eq!(heartbeats.last_answer_age(), Some(IDLE_AFTER));
-        let second = repeat(&heartbeats, 5).unwrap();
-        heartbeats.record_repetition(second);
-        heartbeats.record_repetition(first);
-        assert_eq!(repeat(&heartbeats, 5), None);
-        heartbeats.record(FIRST, content(5), true);
-        assert_eq!(repeat(&heartbeats, 5), None);
-        heartbeats.record(SECOND, content(5), true);
-        assert!(repeat(&heartbeats, 5).is_some());
+        assert!(is_idle(1, 6));
+        assert!(is_idle(2, 7), "an election is no write");
     }
 
-    /// A group of three replicas that has become idle, and its leader.
-    struct IdleGroup {
-        network: MemoryNetwork,
-        replicas: BTreeMap<NodeId, (Storage, Arc<Group>)>,
-        leader: NodeId,
-    }
-
-    impl IdleGroup {
-        async fn start() -> Self {
-            let network = MemoryNetwork::new(Arc::new(SeededEntropy::new(1)));
-            let replicas = start_replicas(&network, GroupTiming::default()).await;
-            let leader = until("the group is idle", || {
-                let is_idle =
-                    |group: &Group| group.leading().is_some() && group.idle_heartbeats().openraft_sleeps();
-                replicas.iter().find(|(_, (_, group))| is_idle(group)).map(|(node, _)| *node)
-            });
-            let leader = leader.await;
-            Self { network, replicas, leader }
-        }
-
-        fn leader(&self) -> &Arc<Group> {
-            &self.replicas[&self.leader].1
-        }
-
-        fn followers(&self) -> impl Iterator<Item = &Arc<Group>> {
-            self.replicas.values().map(|(_, group)| group).filter(|group| group.node() != self.leader)
-        }
-    }
-
-    /// Waits until `look` returns a value.
-    async fn until<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
-        let deadline = Instant::now() + Duration::from_secs(30);
-        loop {
-            if let Some(found) = look() {
-                return found;
-            }
-            assert!(Instant::now() < deadline, "timed out waiting until {what}");
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
+    #[test]
+    fn an_idle_heartbeat_names_only_entries_of_its_term() {
+        let vote = RaftVote { leader_id: LeaderId { term: 2, voted_for: 1 }, committed: true };
+        let named = |matched: Option<LogId>, applied: Option<LogId>| {
+            let content = idle_heartbeat(vote, matched.map(to_raft), applied.map(to_raft));
+            [content.prev_log_id, content.leader_commit].map(|entry| entry.as_ref().map(from_raft))
+        };
+        assert_eq!(named(entry(2, 7), entry(2, 6)), [entry(2, 7), entry(2, 6)]);
+        assert_eq!(named(entry(2, 6), entry(2, 7)), [entry(2, 6), entry(2, 6)]);
+        assert_eq!(named(entry(1, 5), entry(2, 7)), [None, None]);
+        assert_eq!(named(entry(2, 7), entry(3, 7)), [entry(2, 7), None]);
     }
 
     #[tokio::test(start_paused = true)]
@@ -262,11 +180,8 @@ mod tests {
         let group = IdleGroup::start().await;
         let leader = group.leader();
         // openraft alone would reject the entry after this time.
-        tokio::time::sleep(leader.timing.election_max()).await;
+        sleep(leader.timing.election_max()).await;
         let term = leader.leading().expect("the leader remains");
-        // openraft has sent a heartbeat, and does not have the answers of a majority yet.
-        let member = group.followers().next().unwrap().node();
-        leader.idle_heartbeats().record(member, content(0), true);
         let entry = Entry::trim(LogId::default(), Timestamp::default(), Offset::new(0));
         leader.commit_entry(term, entry).await.unwrap();
     }
@@ -285,7 +200,7 @@ mod tests {
         group.network.cut(group.leader, to);
         group.leader().transfer_leadership(Some(to)).await.unwrap();
         // The request to lead is lost, but the next heartbeat would arrive.
-        tokio::time::sleep(Duration::from_millis(10)).await;
+        sleep(Duration::from_millis(10)).await;
         group.network.heal();
         until("another replica leads", || group.followers().find(|group| group.leading().is_some())).await;
     }
@@ -302,22 +217,31 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn openraft_gets_the_first_heartbeat_after_a_silence() {
         let group = IdleGroup::start().await;
+        sleep(group.leader().timing.election_max()).await;
         let follower = group.followers().next().unwrap();
         let vote = group.leader().raft_metrics.borrow_watched().vote;
         let last = follower.log().last_log_id().map(to_raft);
         let heartbeat = HeartbeatContent { vote, prev_log_id: last, leader_commit: last }.to_heartbeat();
         assert!(matches!(follower.look_up_heartbeat(&heartbeat), CacheLookup::Accepted));
         group.network.cut(group.leader, follower.node());
-        let starts_at = follower.election_timer_starts_at().expect("the leader is known");
-        tokio::time::sleep_until(starts_at).await;
-        drop(follower.tick());
-        assert!(matches!(follower.look_up_heartbeat(&heartbeat), CacheLookup::New(_)));
+        let has_changed = || matches!(follower.heartbeat_cache.look_up(&heartbeat), CacheLookup::New(_));
+        until("the follower starts an election", || has_changed().then_some(())).await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_group_remains_idle_while_a_member_is_silent() {
+        let group = IdleGroup::start().await;
+        group.network.isolate(group.followers().next().unwrap().node());
+        sleep(Duration::from_secs(10)).await;
+        let acknowledged = group.leader().raft_data_metrics.borrow_watched().last_quorum_acked.unwrap();
+        assert!(acknowledged.elapsed() >= Duration::from_secs(9), "openraft has sent heartbeats");
+        assert!(group.leader().leading().is_some());
     }
 
     #[tokio::test(start_paused = true)]
     async fn members_of_an_idle_group_reject_other_candidates() {
         let group = IdleGroup::start().await;
-        tokio::time::sleep(group.leader().timing.election_max()).await;
+        sleep(group.leader().timing.election_max()).await;
         let term = group.leader().leading().expect("the leader remains").get();
         let last_log_id = group.leader().log().last_log_id().map(to_raft);
         for (_, replica) in group.replicas.values() {

@@ -5,19 +5,21 @@
 //! parts improve on that:
 //!
 //! - [`Leadership`] only names this replica while a majority has answered it recently.
-//! - [`LeaderContact`] forgets another leader that was not heard for the longest election timeout.
-//! - [`QuorumBackoff`] pauses a leader without a quorum. If it can still send to its followers, although their answers
+//! - [`Group::leader`] forgets another leader that was not heard for the longest election timeout.
+//! - [`MemberContacts`] pauses a leader without a quorum. If it can still send to its followers, although their answers
 //!   do not arrive, its heartbeats would prevent them from electing another leader. After a pause it sends again for
 //!   the same time: the others may need entries that only it has, without which none of them can win an election.
 //!   openraft's `quorum_loss_probe_interval` is no replacement. openraft does not see the heartbeats of an idle group,
 //!   and could pause the first ones after the group was idle. Heartbeats have a connection of their own, which can remain
 //!   when new ones fail. So the answers of members that receive no entries do not count towards the quorum.
 
+use crate::raft::failure_detector::RunTime;
 use crate::raft::group::Group;
-use crate::raft::types::Types;
-use openraft::metrics::{RaftDataMetrics, RaftServerMetrics};
+use crate::raft::types::{RaftVote, Types};
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::metrics::RaftServerMetrics;
 use openraft::type_config::alias::WatchReceiverOf;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
@@ -43,68 +45,66 @@ impl Leadership {
     }
 }
 
-/// Derives the leadership from openraft's metrics.
-struct LeadershipObserver {
-    node: NodeId,
-    /// How long a leader without a quorum still counts as the leader.
-    quorum_loss_max: Duration,
-    /// The term in which openraft reports this replica as the leader, and since when.
-    since: Option<(Term, Instant)>,
-}
-
-/// The result of one evaluation.
-struct Observation {
-    leadership: Leadership,
-    /// When the metrics must be evaluated again even if they do not change.
-    recheck_at: Option<Instant>,
-    /// Whether the quorum is lost. The metrics must then also be evaluated again when openraft's data metrics change,
-    /// because answers to its heartbeats change them.
-    quorum_lost: bool,
-}
-
-impl LeadershipObserver {
-    /// `idle_answer` is the age of the last heartbeat that was answered without openraft.
-    fn evaluate(
-        &mut self,
-        server: &RaftServerMetrics<Types>,
-        data: &RaftDataMetrics<Types>,
-        idle_answer: Option<Duration>,
-        now: Instant,
-    ) -> Observation {
-        let term = Term::new(server.vote.leader_id.term);
-        let observed = |leader| Observation {
-            leadership: Leadership { leader, term },
-            recheck_at: None,
-            quorum_lost: false,
-        };
-        let is_leader = server.state.is_leader()
-            && server.vote.committed
-            && server.vote.leader_id.voted_for == self.node.get();
-        if !is_leader {
-            self.since = None;
-            // openraft names this node as the leader slightly before it has taken over.
-            return observed(server.current_leader.map(NodeId::new).filter(|leader| *leader != self.node));
-        }
-        let since = match self.since {
-            Some((held, since)) if held == term => since,
-            _ => now,
-        };
-        self.since = Some((term, since));
-        let voters: BTreeSet<u64> = server.membership_config.membership().voter_ids().collect();
-        if voters == BTreeSet::from([self.node.get()]) {
-            return observed(Some(self.node));
-        }
-        // The begin of the leadership counts as an answer of the quorum.
-        let led_for = now.saturating_duration_since(since);
-        let answer = data.last_quorum_acked.map(|answered| answered.elapsed());
-        let silent_for = [answer, idle_answer].into_iter().flatten().fold(led_for, Duration::min);
-        if silent_for < self.quorum_loss_max {
-            let recheck_at = Some(now + (self.quorum_loss_max - silent_for));
-            Observation { recheck_at, ..observed(Some(self.node)) }
+impl Group {
+    /// Derives the leadership from openraft's metrics and the answers of the members, and publishes it. Called when the
+    /// metrics change, and before each heartbeat.
+    pub(super) fn update_leadership(&self) {
+        // The lock also keeps two callers from publishing their results in the wrong order.
+        let mut leading_since = self.leading_since.lock().unwrap_or_else(PoisonError::into_inner);
+        let this = self.node();
+        let metrics = self.raft_metrics.borrow_watched();
+        let term = Term::new(metrics.vote.leader_id.term);
+        let is_leader = metrics.state.is_leader()
+            && metrics.vote.committed
+            && metrics.vote.leader_id.voted_for == this.get();
+        let leader = if is_leader {
+            let since = match *leading_since {
+                Some((held, since)) if held == term => since,
+                _ => self.peers().failure_detector().now(),
+            };
+            *leading_since = Some((term, since));
+            self.has_quorum(&metrics, term, since).then_some(this)
         } else {
-            // Answers to heartbeats that are repeated without openraft do not change its metrics.
-            let recheck_at = Some(now + self.quorum_loss_max / 4);
-            Observation { recheck_at, quorum_lost: true, ..observed(None) }
+            // openraft names this node as the leader slightly before it has taken over.
+            metrics.current_leader.map(NodeId::new).filter(|leader| *leader != this)
+        };
+        drop(metrics);
+        self.member_contacts.set_quorum_lost(is_leader && leader.is_none());
+        self.set_leadership(Leadership { leader, term });
+    }
+
+    /// Whether a majority has answered this leader recently. The begin of its leadership counts as an answer.
+    fn has_quorum(&self, metrics: &RaftServerMetrics<Types>, term: Term, leading_since: RunTime) -> bool {
+        let detector = self.peers().failure_detector();
+        let answers = |voter: &NodeId| {
+            let answered = self.member_contacts.last_answer(*voter, term).unwrap_or(leading_since);
+            *voter == self.node() || !detector.has_expired(*voter, answered, self.timing.quorum_loss_max())
+        };
+        metrics
+            .membership_config
+            .get_joint_config()
+            .iter()
+            .all(|voters| voters.iter().copied().map(NodeId::new).filter(answers).count() * 2 > voters.len())
+    }
+
+    /// Records a message from the leader with this vote, unless it is of an earlier term.
+    pub(crate) fn record_leader_contact(&self, vote: &RaftVote) {
+        let known = self.last_leadership();
+        let term = Term::new(vote.leader_id.term);
+        if term < known.term {
+            return;
+        }
+        let detector = self.peers().failure_detector();
+        let now = detector.now();
+        let previous = self.leader_contact.replace(now);
+        let sender = NodeId::new(vote.leader_id.voted_for);
+        let first_election = self.timing.election_max() + Duration::from_millis(self.timing.election_ms);
+        // A leader that was restarted has another term.
+        if now >= previous + first_election
+            && known.led_by(sender) == Some(term)
+            && detector.has_expired(sender, previous, first_election)
+        {
+            detector.record_late_message(sender);
         }
     }
 }
@@ -112,35 +112,12 @@ impl LeadershipObserver {
 /// Publishes the leadership of a group until openraft stops.
 pub(crate) async fn observe(
     group: Weak<Group>,
-    mut server: WatchReceiverOf<Types, RaftServerMetrics<Types>>,
-    mut data: WatchReceiverOf<Types, RaftDataMetrics<Types>>,
-    quorum_loss_max: Duration,
-    backoff: Arc<QuorumBackoff>,
+    mut metrics: WatchReceiverOf<Types, RaftServerMetrics<Types>>,
 ) {
-    let Some(node) = group.upgrade().map(|group| group.node()) else { return };
-    let mut observer = LeadershipObserver { node, quorum_loss_max, since: None };
-    loop {
-        let observed = {
-            let Some(group) = group.upgrade() else { return };
-            let idle_answer = group.idle_heartbeats().last_answer_age();
-            let (server, data) = (server.borrow_and_update(), data.borrow_and_update());
-            let observed = observer.evaluate(&server, &data, idle_answer, Instant::now());
-            backoff.set_quorum_lost(observed.quorum_lost);
-            group.set_leadership(observed.leadership);
-            observed
-        };
-        let recheck = async {
-            match observed.recheck_at {
-                Some(at) => tokio::time::sleep_until(at).await,
-                None => std::future::pending().await,
-            }
-        };
-        let is_running = tokio::select! {
-            changed = server.changed() => changed.is_ok(),
-            changed = data.changed(), if observed.quorum_lost => changed.is_ok(),
-            () = recheck => true,
-        };
-        if !is_running {
+    while let Some(running) = group.upgrade() {
+        running.update_leadership();
+        drop(running);
+        if metrics.changed().await.is_err() {
             break;
         }
     }
@@ -149,162 +126,160 @@ pub(crate) async fn observe(
     }
 }
 
-/// The time of the last message from the leader. The start of the replica counts as one.
+/// The time of the last message from the leader. The start of the replica, and each change of its [`Leadership`], count
+/// as one.
 #[derive(Debug)]
 pub(crate) struct LeaderContact {
-    start: Instant,
-    last_ms: AtomicU64,
-    timeout: Duration,
+    run_time_ms: AtomicU64,
 }
 
 impl LeaderContact {
-    pub(crate) fn new(timeout: Duration) -> Self {
-        Self { start: Instant::now(), last_ms: AtomicU64::new(0), timeout }
+    pub(crate) fn new(now: RunTime) -> Self {
+        Self { run_time_ms: AtomicU64::new(now.as_millis() as u64) }
     }
 
-    /// Records a message from the leader.
-    pub(crate) fn record(&self) {
-        let ms = u64::try_from(self.start.elapsed().as_millis()).unwrap_or(u64::MAX);
-        self.last_ms.fetch_max(ms, Ordering::Relaxed);
+    pub(crate) fn get(&self) -> RunTime {
+        RunTime::from_millis(self.run_time_ms.load(Ordering::Relaxed))
     }
 
-    /// Whether the leader was heard within the longest election timeout.
-    pub(crate) fn is_recent(&self) -> bool {
-        Instant::now() < self.expires_at()
-    }
-
-    /// When the leader counts as lost unless it is heard again.
-    pub(crate) fn expires_at(&self) -> Instant {
-        self.start + Duration::from_millis(self.last_ms.load(Ordering::Relaxed)) + self.timeout
+    /// Records a message, and returns the time of the previous one.
+    pub(crate) fn replace(&self, now: RunTime) -> RunTime {
+        RunTime::from_millis(self.run_time_ms.fetch_max(now.as_millis() as u64, Ordering::Relaxed))
     }
 }
 
-/// Decides whether a leader without a quorum may send to its followers, and which members count towards the quorum.
+/// How the other members answer the requests of this replica, and whether a leader without a quorum may send to them.
 #[derive(Debug)]
-pub(crate) struct QuorumBackoff {
+pub(crate) struct MemberContacts {
     /// Duration of a pause, and of the time between two pauses.
-    period: Duration,
-    /// When the quorum was lost.
-    since: Mutex<Option<Instant>>,
-    /// The members that have not answered the last request with entries or a snapshot. Each has the times of the first
-    /// and the last failure since its last answer.
-    failures: Mutex<BTreeMap<NodeId, (Instant, Instant)>>,
+    pause: Duration,
+    state: Mutex<ContactState>,
+    /// Has a clone for each request for a vote that a running node has not answered yet.
+    awaited_votes: Arc<()>,
 }
 
-impl QuorumBackoff {
-    pub(crate) fn new(period: Duration) -> Self {
-        let period = period.max(Duration::from_millis(1));
-        Self { period, since: Mutex::default(), failures: Mutex::default() }
+#[derive(Debug, Default)]
+struct ContactState {
+    quorum_lost_at: Option<Instant>,
+    members: BTreeMap<NodeId, MemberContact>,
+}
+
+#[derive(Debug, Default)]
+struct MemberContact {
+    /// The last answer to this replica as the leader, with the term of the request.
+    answer: Option<(Term, RunTime)>,
+    /// The first and the last request with entries or a snapshot that was lost since one has arrived.
+    losses: Option<(Instant, Instant)>,
+}
+
+impl MemberContact {
+    fn is_unreached(&self) -> bool {
+        // The time since the last loss does not count: a large request may still be on its way.
+        self.losses.is_some_and(|(first, last)| last - first >= UNREACHED_TIME_MIN)
+    }
+}
+
+impl MemberContacts {
+    pub(crate) fn new(pause: Duration) -> Self {
+        Self {
+            pause: pause.max(Duration::from_millis(1)),
+            state: Mutex::default(),
+            awaited_votes: Arc::default(),
+        }
     }
 
-    /// Records whether a member has answered a request with entries or a snapshot.
-    pub(crate) fn record_request(&self, member: NodeId, is_answered: bool) {
-        let mut failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
-        if is_answered {
-            failures.remove(&member);
+    /// Records that a member follows this replica in a term.
+    pub(crate) fn record_answer(&self, member: NodeId, term: Term, now: RunTime) {
+        let mut state = self.lock();
+        let contact = state.members.entry(member).or_default();
+        if !contact.is_unreached() {
+            contact.answer = contact.answer.max(Some((term, now)));
+        }
+    }
+
+    /// When a member has last answered this replica as the leader of a term.
+    pub(crate) fn last_answer(&self, member: NodeId, term: Term) -> Option<RunTime> {
+        let (answered_term, time) = self.lock().members.get(&member)?.answer?;
+        (answered_term == term).then_some(time)
+    }
+
+    /// Records whether a request with entries or a snapshot has reached a member.
+    pub(crate) fn record_delivery(&self, member: NodeId, has_arrived: bool) {
+        let mut state = self.lock();
+        let losses = &mut state.members.entry(member).or_default().losses;
+        if has_arrived {
+            *losses = None;
         } else {
             let now = Instant::now();
-            failures.entry(member).or_insert((now, now)).1 = now;
+            losses.get_or_insert((now, now)).1 = now;
         }
     }
 
     /// Whether a member receives no entries, and does not count towards the quorum although it answers heartbeats.
     pub(crate) fn is_unreached(&self, member: NodeId) -> bool {
-        let failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
-        // The time since the last failure does not count: a large request may still be on its way.
-        failures.get(&member).is_some_and(|(first, last)| *last - *first >= UNREACHED_TIME_MIN)
+        self.lock().members.get(&member).is_some_and(MemberContact::is_unreached)
     }
 
-    /// Sets whether this replica leads without a quorum.
-    pub(crate) fn set_quorum_lost(&self, is_lost: bool) {
-        let mut since = self.lock();
-        *since = is_lost.then(|| since.unwrap_or_else(Instant::now));
+    /// Counts a request for a vote until the returned guard is dropped.
+    pub(crate) fn await_vote(&self) -> impl Sized + use<> {
+        Arc::clone(&self.awaited_votes)
+    }
+
+    pub(crate) fn awaits_votes(&self) -> bool {
+        Arc::strong_count(&self.awaited_votes) > 1
+    }
+
+    fn set_quorum_lost(&self, is_lost: bool) {
+        let lost_at = &mut self.lock().quorum_lost_at;
+        *lost_at = is_lost.then(|| lost_at.unwrap_or_else(Instant::now));
     }
 
     /// Whether the leader must not send now.
     pub(crate) fn is_paused(&self) -> bool {
-        let since = *self.lock();
-        since.is_some_and(|since| (since.elapsed().as_nanos() / self.period.as_nanos()).is_multiple_of(2))
+        let lost_at = self.lock().quorum_lost_at;
+        lost_at.is_some_and(|at| (at.elapsed().as_nanos() / self.pause.as_nanos()).is_multiple_of(2))
     }
 
-    fn lock(&self) -> MutexGuard<'_, Option<Instant>> {
-        self.since.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, ContactState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::tests::start_replicas;
-    use crate::{GroupTiming, MemoryNetwork};
-    use tokio::time::{advance, timeout};
-    use varve_env::SeededEntropy;
-
-    /// After a pause of the process, the leader of an idle group has lost its quorum, and then its repeated heartbeats
-    /// are answered again.
-    #[tokio::test(start_paused = true)]
-    async fn a_leader_notices_answers_that_openraft_does_not_report() {
-        let network = MemoryNetwork::new(Arc::new(SeededEntropy::new(1)));
-        let replicas = start_replicas(&network, GroupTiming::default()).await;
-        let node = NodeId::new(1);
-        let leader = &replicas[&node].1;
-        let mut leadership = leader.leadership();
-        let is_elected = leadership.wait_for(|known| known.led_by(node).is_some());
-        drop(timeout(Duration::from_secs(30), is_elected).await.expect("the first leader is elected"));
-        let server = leader.raft_metrics.borrow().clone();
-        let data = leader.raft().data_metrics().borrow().clone();
-
-        let quorum_loss_max = leader.timing.quorum_loss_max();
-        let mut observer = LeadershipObserver { node, quorum_loss_max, since: None };
-        assert_eq!(observer.evaluate(&server, &data, None, Instant::now()).leadership.leader, Some(node));
-        advance(quorum_loss_max).await;
-        let lost = observer.evaluate(&server, &data, None, Instant::now());
-        assert_eq!(lost.leadership.leader, None);
-        let recheck_at = lost.recheck_at.expect("it evaluates the same metrics again");
-        let regained = observer.evaluate(&server, &data, Some(Duration::ZERO), recheck_at);
-        assert_eq!(regained.leadership.leader, Some(node));
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn the_leader_is_lost_after_the_timeout() {
-        let contact = LeaderContact::new(Duration::from_millis(100));
-        assert!(contact.is_recent());
-        advance(Duration::from_millis(90)).await;
-        contact.record();
-        advance(Duration::from_millis(90)).await;
-        assert!(contact.is_recent());
-        advance(Duration::from_millis(10)).await;
-        assert!(!contact.is_recent());
-        contact.record();
-        assert!(contact.is_recent());
-    }
+    use tokio::time::advance;
 
     #[tokio::test(start_paused = true)]
     async fn pauses_alternate_with_sending_until_the_quorum_returns() {
-        let backoff = QuorumBackoff::new(Duration::from_secs(1));
-        assert!(!backoff.is_paused());
-        backoff.set_quorum_lost(true);
+        let contacts = MemberContacts::new(Duration::from_secs(1));
+        assert!(!contacts.is_paused());
+        contacts.set_quorum_lost(true);
         for _ in 0..3 {
-            assert!(backoff.is_paused());
+            assert!(contacts.is_paused());
             advance(Duration::from_secs(1)).await;
-            backoff.set_quorum_lost(true);
-            assert!(!backoff.is_paused());
+            contacts.set_quorum_lost(true);
+            assert!(!contacts.is_paused());
             advance(Duration::from_secs(1)).await;
         }
-        backoff.set_quorum_lost(false);
-        assert!(!backoff.is_paused());
+        contacts.set_quorum_lost(false);
+        assert!(!contacts.is_paused());
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_member_that_receives_no_entries_for_long_does_not_count() {
-        let (backoff, member) = (QuorumBackoff::new(Duration::from_secs(1)), NodeId::new(2));
-        backoff.record_request(member, false);
+        let contacts = MemberContacts::new(Duration::from_secs(1));
+        let member = NodeId::new(2);
+        let term = Term::new(1);
+        contacts.record_delivery(member, false);
         advance(UNREACHED_TIME_MIN).await;
-        assert!(!backoff.is_unreached(member), "the next request may still be on its way");
-        backoff.record_request(member, false);
-        assert!(backoff.is_unreached(member));
-        backoff.record_request(member, true);
-        backoff.record_request(member, false);
-        assert!(!backoff.is_unreached(member));
+        assert!(!contacts.is_unreached(member), "the next request may still be on its way");
+        contacts.record_delivery(member, false);
+        contacts.record_answer(member, term, RunTime::ZERO);
+        assert_eq!(contacts.last_answer(member, term), None);
+        contacts.record_delivery(member, true);
+        contacts.record_delivery(member, false);
+        contacts.record_answer(member, term, RunTime::ZERO);
+        assert_eq!(contacts.last_answer(member, term), Some(RunTime::ZERO));
     }
 }

@@ -210,9 +210,14 @@ impl Fleet {
         }
     }
 
+    /// The process id of a running node.
+    pub(super) fn process_id(&self, name: &str) -> String {
+        self.process(name).id()
+    }
+
     /// Memory usage of a node in bytes.
     pub(super) fn memory_bytes(&self, name: &str) -> u64 {
-        let id = self.process(name).id();
+        let id = self.process_id(name);
         let status = std::fs::read_to_string(format!("/proc/{id}/status")).unwrap();
         let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap();
         line.trim().trim_end_matches("kB").trim().parse::<u64>().unwrap() * 1024
