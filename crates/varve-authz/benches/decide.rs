@@ -1,11 +1,10 @@
-//! Benchmarks of decisions: from the cache, by a stream, and computed. Figures are medians.
+//! Benchmarks of decisions: by an authorizer, by a stream, and by a policy. Figures are medians.
 //!
 //! `cargo bench -p varve-authz`
 
 use divan::{Bencher, black_box};
 use futures::FutureExt;
 use varve_authz::{Action, Authorizer, Decision, Model, Object, Policy};
-use varve_env::Blocking;
 
 /// The files of the book *Distributed Services with Go*.
 const BOOK_MODEL: &str = include_str!("../testdata/book/model.conf");
@@ -39,20 +38,20 @@ fn decide(authorizer: &Authorizer) -> Decision {
 }
 
 #[divan::bench]
-fn cached(bencher: Bencher<'_, '_>) {
-    let authorizer = Authorizer::new(book(), Blocking::Inline);
+fn by_an_authorizer(bencher: Bencher<'_, '_>) {
+    let authorizer = Authorizer::new(book());
     bencher.bench(|| decide(&authorizer));
 }
 
 #[divan::bench(threads = [2])]
-fn cached_two_threads(bencher: Bencher<'_, '_>) {
-    let authorizer = Authorizer::new(book(), Blocking::Inline);
+fn by_an_authorizer_in_two_threads(bencher: Bencher<'_, '_>) {
+    let authorizer = Authorizer::new(book());
     bencher.bench(|| decide(&authorizer));
 }
 
 #[divan::bench]
 fn checked_by_a_stream(bencher: Bencher<'_, '_>) {
-    let authorizer = Authorizer::new(book(), Blocking::Inline);
+    let authorizer = Authorizer::new(book());
     let mut permission = authorizer
         .stream_permission("root", Object::Topic("events"), Action::Produce)
         .now_or_never()

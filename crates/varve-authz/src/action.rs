@@ -66,11 +66,6 @@ impl Action {
     pub(crate) fn list() -> String {
         Self::ALL.map(Self::as_str).join(", ")
     }
-
-    /// Its index in [`Self::ALL`].
-    pub(crate) const fn index(self) -> usize {
-        self as usize
-    }
 }
 
 impl FromStr for Action {
@@ -177,7 +172,7 @@ mod tests {
     fn names_and_indices_round_trip() {
         for (at, action) in Action::ALL.into_iter().enumerate() {
             assert_eq!(action.as_str().parse(), Ok(action));
-            assert_eq!(action.index(), at);
+            assert_eq!(action as usize, at);
         }
         let error = "Produce".parse::<Action>().unwrap_err().to_string();
         assert!(error.starts_with("\"Produce\" is not an action; use produce, consume,"), "{error}");

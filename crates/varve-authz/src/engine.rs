@@ -1,205 +1,91 @@
-//! A small interface to Casbin.
+//! Decides requests. Rules are indexed by subject and object, so that a decision takes about the same time with any
+//! number of rules: a client can name thousands of objects in one request.
 
-use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use casbin::function_map::{OperatorFunction, dynamic_to_str};
-use casbin::rhai::Dynamic;
-use casbin::{
-    CoreApi, DefaultModel, EffectKind, Effector, EffectorStream, EnforceContext, Enforcer, Model as _,
-    NullAdapter,
-};
-use futures::FutureExt;
-
 use crate::action::{ANY, Action, GROUP_PREFIX, Object};
-use crate::model::{Field, Model, ModelEffect};
-use crate::rule::{Basis, Decision, RoleLink, Rule};
+use crate::model::{Condition, Model, ModelEffect, Request};
+use crate::roles::Roles;
+use crate::rule::{Basis, Decision, Effect, Rule};
 
-/// A compiled model with its rules. Decisions can run concurrently.
+/// A model with its rules and roles. The indexes only select the rules that can match, and the matcher decides.
 pub(crate) struct Engine {
-    enforcer: Enforcer,
+    matcher: Condition,
     effect: ModelEffect,
-    /// The rules by their subject or role, in the order of the file. If the matcher can also match rules for other
-    /// subjects, `*` has all rules. The enforcer has the same lists.
-    rules: BTreeMap<String, Vec<Arc<Rule>>>,
+    pub(crate) roles: Roles,
+    /// The rules by their subject or role. If the matcher can also match rules for other subjects, `*` has all rules.
+    by_subject: BTreeMap<String, ObjectIndex>,
+    /// The most rules that a decision compares because an index is not usable with the matcher.
+    pub(crate) unindexed_rules: usize,
+}
+
+/// Rules by their object.
+#[derive(Default)]
+struct ObjectIndex {
+    by_name: BTreeMap<String, Vec<Arc<Rule>>>,
+    /// The keys have no `*`. If the matcher can also match rules for other objects, the empty prefix has all rules.
+    by_prefix: BTreeMap<String, Vec<Arc<Rule>>>,
+    /// The lengths of these prefixes, in bytes.
+    prefix_lengths: BTreeSet<usize>,
+}
+
+impl ObjectIndex {
+    fn insert(&mut self, object: &str, rule: Arc<Rule>) {
+        let rules = match object.strip_suffix(ANY) {
+            Some(prefix) => {
+                self.prefix_lengths.insert(prefix.len());
+                self.by_prefix.entry(prefix.to_owned())
+            }
+            None => self.by_name.entry(object.to_owned()),
+        };
+        rules.or_default().push(rule);
+    }
+
+    /// The rules for an object and for its prefixes.
+    fn find(&self, object: &str) -> impl Iterator<Item = &Arc<Rule>> {
+        let prefixes = self.prefix_lengths.range(..=object.len()).filter_map(|len| object.get(..*len));
+        let by_prefix = prefixes.filter_map(|prefix| self.by_prefix.get(prefix));
+        self.by_name.get(object).into_iter().chain(by_prefix).flatten()
+    }
+
+    fn all(&self) -> impl Iterator<Item = &Arc<Rule>> {
+        self.by_name.values().chain(self.by_prefix.values()).flatten()
+    }
 }
 
 impl Engine {
-    /// Errors are messages of the engine.
-    pub(crate) fn build(model: &Model, rules: &[Arc<Rule>], links: &[RoleLink]) -> Result<Self, String> {
-        let mut by_subject: BTreeMap<String, Vec<Arc<Rule>>> = BTreeMap::new();
+    pub(crate) fn new(model: Model, rules: &[Arc<Rule>], roles: Roles) -> Self {
+        let Model { matcher, effect, .. } = model;
+        let requires_subject = matcher.requires_subject();
+        let requires_object = matcher.requires_object();
+        let mut by_subject: BTreeMap<String, ObjectIndex> = BTreeMap::new();
         for rule in rules {
-            let name = if model.features.requires_subject { rule.subject.as_str() } else { ANY };
-            by_subject.entry(name.to_owned()).or_default().push(Arc::clone(rule));
+            let subject = if requires_subject { &rule.subject } else { ANY };
+            let object = if requires_object { &rule.object } else { ANY };
+            by_subject.entry(subject.to_owned()).or_default().insert(object, Arc::clone(rule));
         }
-        let mut casbin_model = definitions(model);
-        let lists = casbin_model.get_mut_model().get_mut("p").expect("the model defines rules");
-        // All lists have the same fields, so that the matcher applies to each of them.
-        let definition = lists["p"].clone();
-        for (name, rules) in &by_subject {
-            let mut list = definition.clone();
-            list.policy = rules.iter().map(|rule| row(model, rule)).collect();
-            // The engine skips a duplicate, which would shift the indices of all later rules.
-            assert_eq!(list.policy.len(), rules.len(), "rules are unique");
-            lists.insert(name.clone(), list);
-        }
-        for link in links {
-            casbin_model.add_policy("g", "g", vec![link.member.clone(), link.role.clone()]);
-        }
-        // Nothing is read or awaited, so the future is ready.
-        let created = Enforcer::new_raw(casbin_model, NullAdapter).now_or_never();
-        let mut enforcer = created.ok_or("the engine is not ready")?.map_err(|error| error.to_string())?;
-        enforcer.set_effector(Box::new(RecordingEffector(model.effect)));
-        // The engine's own function panics if it splits a character.
-        enforcer.add_function("keyMatch", OperatorFunction::Arg2(key_match));
-        enforcer.build_role_links().map_err(|error| error.to_string())?;
-        let engine = Self { enforcer, effect: model.effect, rules: by_subject };
-        // The engine reports some invalid expressions only now, such as `r.sub && r.obj`.
-        if let Some(rule) = rules.first() {
-            let names: BTreeSet<&str> = engine.rules.keys().map(String::as_str).collect();
-            engine.decide(&names, &rule.subject, &rule.object, rule.action_word())?;
-        }
-        Ok(engine)
+        let unindexed_rules = if requires_subject && requires_object { 0 } else { rules.len() };
+        Self { matcher, effect, roles, by_subject, unindexed_rules }
     }
 
-    /// The rules for these subjects and roles.
-    pub(crate) fn rules_for<'a>(&'a self, names: &'a BTreeSet<&str>) -> impl Iterator<Item = &'a Arc<Rule>> {
-        names.iter().filter_map(move |name| self.rules.get(*name)).flatten()
-    }
-
-    /// Evaluates the rules for these subjects and roles. Returns whether the request is allowed, and the decisive rule:
-    /// the one that denies, or else the first that allows. Returns `None` if no rule matches.
-    fn decide(
-        &self,
-        names: &BTreeSet<&str>,
-        subject: &str,
-        object: &str,
-        action: &str,
-    ) -> Result<Option<(bool, &Arc<Rule>)>, String> {
-        let mut decisions = Vec::new();
-        for name in names {
-            let Some(rules) = self.rules.get(*name) else { continue };
-            let context = EnforceContext {
-                r_type: "r".to_owned(),
-                p_type: (*name).to_owned(),
-                e_type: "e".to_owned(),
-                m_type: "m".to_owned(),
-            };
-            let enforced = self.enforcer.enforce_with_context(context, (subject, object, action));
-            match (enforced.map_err(|error| error.to_string())?, decided_by()) {
-                (allowed, Some(at)) => decisions.push((allowed, &rules[at])),
-                (false, None) => {}
-                // No accepted model allows a request without a rule.
-                (true, None) => return Err("allowed without a rule".to_owned()),
-            }
-        }
-        // The same rule as in a single list: one that denies, or else the first one.
-        let precedence = |(allowed, rule): &(bool, &Arc<Rule>)| match self.effect {
-            ModelEffect::Allow | ModelEffect::AllowUnlessDenied => (*allowed, rule.line),
-            ModelEffect::First => (false, rule.line),
-        };
-        Ok(decisions.into_iter().min_by_key(precedence))
-    }
-}
-
-fn definitions(model: &Model) -> DefaultModel {
-    let mut casbin_model = DefaultModel::default();
-    let fields: Vec<&str> = model.fields.iter().map(|field| field.name()).collect();
-    casbin_model.add_def("r", "r", "sub, obj, act");
-    casbin_model.add_def("p", "p", &fields.join(", "));
-    casbin_model.add_def("e", "e", model.effect.as_str());
-    casbin_model.add_def("m", "m", &model.matcher);
-    if model.features.roles {
-        casbin_model.add_def("g", "g", "_, _");
-    }
-    casbin_model
-}
-
-fn row(model: &Model, rule: &Rule) -> Vec<String> {
-    let value = |field: &Field| match field {
-        Field::Subject => rule.subject.clone(),
-        Field::Object => rule.object.clone(),
-        Field::Action => rule.action_word().to_owned(),
-        Field::Effect => rule.effect.as_str().to_owned(),
-    };
-    model.fields.iter().map(value).collect()
-}
-
-fn key_match(key: Dynamic, pattern: Dynamic) -> Dynamic {
-    matches(&dynamic_to_str(&key), &dynamic_to_str(&pattern)).into()
-}
-
-/// Whether a key matches a pattern, which may end with `*`. A prefix of topics such as `g*` matches no consumer groups,
-/// although their keys begin with `group:`.
-fn matches(key: &str, pattern: &str) -> bool {
-    let Some(prefix) = pattern.strip_suffix(ANY) else { return key == pattern };
-    let is_same_kind =
-        prefix.is_empty() || prefix.starts_with(GROUP_PREFIX) || !key.starts_with(GROUP_PREFIX);
-    is_same_kind && key.starts_with(prefix)
-}
-
-thread_local! {
-    /// The row that decided last on this thread. The engine only returns a boolean, and evaluates a request
-    /// on one thread.
-    static DECIDED_BY: Cell<Option<usize>> = const { Cell::new(None) };
-}
-
-/// The row of the last decision on this thread.
-fn decided_by() -> Option<usize> {
-    DECIDED_BY.get()
-}
-
-/// Combines the results of rules one after another.
-#[derive(Clone, Copy, Debug)]
-struct RecordingEffector(ModelEffect);
-
-impl Effector for RecordingEffector {
-    fn new_stream(&self, _expression: &str, _rows: usize) -> Box<dyn EffectorStream> {
-        Box::new(DecisionStream { effect: self.0, row: 0, allowed: None, denied: None })
-    }
-}
-
-#[derive(Debug)]
-struct DecisionStream {
-    effect: ModelEffect,
-    /// The next row.
-    row: usize,
-    /// The first row that allows.
-    allowed: Option<usize>,
-    /// The row that denies, if that is decisive.
-    denied: Option<usize>,
-}
-
-impl EffectorStream for DecisionStream {
-    /// Returns whether the request is allowed, and stores the row that decided in [`DECIDED_BY`].
-    fn next(&self) -> bool {
-        DECIDED_BY.set(self.denied.or(self.allowed));
-        self.denied.is_none() && self.allowed.is_some()
-    }
-
-    /// Returns whether further rows cannot change the decision.
-    fn push_effect(&mut self, effect: EffectKind) -> bool {
-        match effect {
-            EffectKind::Allow => self.allowed = self.allowed.or(Some(self.row)),
-            EffectKind::Deny if self.effect != ModelEffect::Allow => self.denied = Some(self.row),
-            EffectKind::Deny | EffectKind::Indeterminate => {}
-        }
-        self.row += 1;
-        match self.effect {
-            ModelEffect::Allow | ModelEffect::First => self.allowed.is_some() || self.denied.is_some(),
-            ModelEffect::AllowUnlessDenied => self.denied.is_some(),
-        }
+    /// Prepares decisions about a subject. `file` is the name of the policy in their reasons.
+    pub(crate) fn evaluator<'a>(&'a self, file: &'a Arc<str>, subject: &'a str) -> SubjectEvaluator<'a> {
+        let roles = self.roles.all_of(subject);
+        let names = [subject, ANY].into_iter().chain(roles.iter().copied());
+        let indexes = names.filter_map(|name| self.by_subject.get(name)).collect();
+        SubjectEvaluator { file, subject, roles, indexes, engine: self }
     }
 }
 
 /// Evaluates the rules for one subject.
 pub(crate) struct SubjectEvaluator<'a> {
-    pub(crate) file: &'a Arc<str>,
-    pub(crate) subject: &'a str,
-    /// The subject, its roles and `*`: only their rules can match.
-    pub(crate) names: BTreeSet<&'a str>,
-    pub(crate) engine: &'a Engine,
+    file: &'a Arc<str>,
+    subject: &'a str,
+    roles: BTreeSet<&'a str>,
+    /// The rules of the subject, of its roles and of `*`: only these can match.
+    indexes: Vec<&'a ObjectIndex>,
+    engine: &'a Engine,
 }
 
 impl SubjectEvaluator<'_> {
@@ -233,10 +119,9 @@ impl SubjectEvaluator<'_> {
             let is_about_topics = !rule.object.starts_with(GROUP_PREFIX);
             is_about_topics && rule.action.is_none_or(|named| named == action)
         };
-        let objects: BTreeSet<&str> =
-            self.engine.rules_for(&self.names).filter(applies).map(|rule| rule.object.as_str()).collect();
+        let rules = self.indexes.iter().flat_map(|index| index.all()).filter(applies);
         let mut denial = None;
-        for decision in objects.into_iter().map(|object| self.evaluate(object, action)) {
+        for decision in rules.map(|rule| self.evaluate(&rule.object, action)) {
             if decision.allowed {
                 return decision;
             }
@@ -279,12 +164,24 @@ impl SubjectEvaluator<'_> {
         }
     }
 
+    /// Decides as Casbin does. The reason is the first rule that denies, if that is decisive, or else the first that
+    /// matches.
     fn evaluate_name(&self, object: &str, action: Action) -> Decision {
-        match self.engine.decide(&self.names, self.subject, object, action.as_str()) {
-            Ok(Some((allowed, rule))) => Decision::by_rule(allowed, Arc::clone(rule)),
-            Ok(None) => no_rule(self.file),
-            Err(problem) => failure(problem),
-        }
+        let Engine { matcher, effect, roles, .. } = self.engine;
+        let request = Request { subject: self.subject, roles: &self.roles, object, action: action.as_str() };
+        let matching = self.candidates(object).filter(|rule| matcher.holds(&request, rule, roles));
+        let allows = |rule: &Rule| rule.effect == Effect::Allow;
+        let decisive = match effect {
+            // With `Allow`, a policy has no rules that deny.
+            ModelEffect::Allow | ModelEffect::First => matching.min_by_key(|rule| rule.line),
+            ModelEffect::AllowUnlessDenied => matching.min_by_key(|rule| (allows(rule), rule.line)),
+        };
+        decisive.map_or_else(|| no_rule(self.file), |rule| Decision::by_rule(allows(rule), Arc::clone(rule)))
+    }
+
+    /// The rules that can match an object.
+    fn candidates(&self, object: &str) -> impl Iterator<Item = &Arc<Rule>> {
+        self.indexes.iter().flat_map(move |index| index.find(object))
     }
 }
 
@@ -292,62 +189,5 @@ fn no_rule(file: &Arc<str>) -> Decision {
     Decision::denied(Basis::NoRule { file: Arc::clone(file) })
 }
 
-fn failure(problem: String) -> Decision {
-    Decision::denied(Basis::Failure { problem: problem.into() })
-}
-
 #[cfg(test)]
-mod tests {
-    use EffectKind::{Allow, Deny, Indeterminate};
-
-    use super::{matches, *};
-
-    #[test]
-    fn prefixes() {
-        for (key, pattern) in [
-            ("logs-a", "logs-*"),
-            ("logs-", "logs-*"),
-            ("a", "*"),
-            ("*", "*"),
-            ("a", "a"),
-            ("group:a", "*"),
-            ("group:a", "group:*"),
-            ("groups", "group*"),
-        ] {
-            assert!(matches(key, pattern), "{key} {pattern}");
-        }
-        for (key, pattern) in [
-            ("logs", "logs-*"),
-            ("a", "b"),
-            ("ab", "a"),
-            ("*", "a"),
-            ("é", "a*"),
-            ("group:a", "g*"),
-            ("group:a", "group*"),
-            ("group:a", "group:b*"),
-        ] {
-            assert!(!matches(key, pattern), "{key} {pattern}");
-        }
-    }
-
-    fn decide(effect: ModelEffect, rows: &[EffectKind]) -> (bool, Option<usize>) {
-        let mut stream = RecordingEffector(effect).new_stream("", rows.len());
-        let _ = rows.iter().any(|row| stream.push_effect(*row));
-        (stream.next(), decided_by())
-    }
-
-    #[test]
-    fn all_effects_report_the_decisive_row() {
-        use ModelEffect::{Allow as IfAllowed, AllowUnlessDenied, First};
-        let rows = [Indeterminate, Allow, Deny, Allow];
-        assert_eq!(decide(IfAllowed, &rows), (true, Some(1)));
-        assert_eq!(decide(AllowUnlessDenied, &rows), (false, Some(2)));
-        assert_eq!(decide(First, &rows), (true, Some(1)));
-        assert_eq!(decide(First, &[Deny, Allow]), (false, Some(0)));
-        assert_eq!(decide(IfAllowed, &[Deny, Indeterminate]), (false, None));
-        for effect in [IfAllowed, AllowUnlessDenied, First] {
-            assert_eq!(decide(effect, &[Indeterminate, Indeterminate]), (false, None));
-            assert_eq!(decide(effect, &[Indeterminate, Allow, Allow]), (true, Some(1)));
-        }
-    }
-}
+mod tests;

@@ -209,11 +209,13 @@ pub enum Problem {
     /// Roles are defined, but the matcher does not use them.
     #[error("roles are defined, but the matcher does not use them; it needs g(r.sub, p.sub)")]
     RolesUnused,
-    /// The engine rejects the model.
-    #[error("cannot use the model: {problem}")]
-    Engine {
-        /// The error of the engine.
-        problem: String,
+    /// A matcher is not a valid condition.
+    #[error("cannot use the model: the matcher needs {expected}, but has {found}")]
+    MatcherSyntax {
+        /// What would be valid at this place.
+        expected: &'static str,
+        /// What is there.
+        found: String,
     },
 }
 

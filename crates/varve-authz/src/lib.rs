@@ -2,8 +2,8 @@
 //!
 //! A [`Policy`] consists of a model and a list of rules. Invalid policies are rejected with the line of the
 //! error. It decides whether a subject may perform an [`Action`] on an [`Object`], and returns the decisive
-//! rule; Casbin is the engine. An [`Authorizer`] holds the current policy, caches decisions until the policy
-//! changes, and notifies streams of changes. A [`PolicyWatcher`] reloads the policy when its files change.
+//! rule. Both files have the format of Casbin, and a test compares the decisions with Casbin's. An [`Authorizer`]
+//! holds the current policy, and notifies streams of changes. A [`PolicyWatcher`] reloads the policy when its files change.
 //! [`RPCS`] lists the required permission of each RPC.
 //!
 //! This crate must not depend on the network, gRPC, certificates, Raft or topics: it only evaluates names.
@@ -24,7 +24,7 @@ mod watcher;
 pub use action::{Action, Object, UnknownAction};
 pub use authorizer::{Authorizer, StreamPermission};
 pub use error::{PolicyError, Problem};
-pub use limits::{CACHED_OBJECTS_MAX, POLICY_FILE_BYTES_MAX, SUBJECT_BYTES_MAX};
+pub use limits::{POLICY_FILE_BYTES_MAX, SUBJECT_BYTES_MAX};
 pub use model::Model;
 pub use policy::{ApplicableRule, Policy};
 pub use rpc::{RPCS, Requirement, RpcObject, RpcRule, rpc_rule};

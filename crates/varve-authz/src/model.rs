@@ -6,6 +6,7 @@ mod matcher;
 use std::sync::Arc;
 
 use self::matcher::RuleFeatures;
+pub(crate) use self::matcher::{Condition, Request};
 use crate::error::{PolicyError, Problem};
 
 /// The default model: exact topics, prefixes and `*`, roles, and rules that deny, which take precedence.
@@ -32,12 +33,9 @@ const DEFAULT_MODEL_NAME: &str = "the default model";
 /// A valid model.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Model {
-    pub(crate) file: Arc<str>,
-    /// The line of the matcher, for errors.
-    pub(crate) matcher_line: usize,
     pub(crate) fields: Vec<Field>,
     pub(crate) effect: ModelEffect,
-    pub(crate) matcher: String,
+    pub(crate) matcher: Condition,
     pub(crate) features: RuleFeatures,
 }
 
@@ -81,7 +79,8 @@ impl Model {
         let effect =
             model_effect(&effect_setting.value).map_err(|error| problem(effect_setting.line, error))?;
         let matcher = conf.required(&file, conf::MATCHERS)?;
-        let features = RuleFeatures::of(&matcher.value).map_err(|error| problem(matcher.line, error))?;
+        let (condition, features) =
+            matcher::parse(&matcher.value).map_err(|error| problem(matcher.line, error))?;
         if let Some(roles) = conf.optional(conf::ROLES) {
             if compact(&roles.value) != "_,_" {
                 return Err(problem(roles.line, Problem::RoleShape));
@@ -92,14 +91,7 @@ impl Model {
         } else if features.roles {
             return Err(problem(matcher.line, Problem::NoRoles));
         }
-        Ok(Self {
-            matcher_line: matcher.line,
-            fields,
-            effect,
-            matcher: matcher.value.clone(),
-            features,
-            file,
-        })
+        Ok(Self { fields, effect, matcher: condition, features })
     }
 
     /// Whether a rule may omit its last field, the effect, which is then `allow`.
@@ -127,17 +119,6 @@ impl Field {
             Self::Object => "obj",
             Self::Action => "act",
             Self::Effect => "eft",
-        }
-    }
-}
-
-impl ModelEffect {
-    /// The exact notation that the engine requires.
-    pub(crate) const fn as_str(self) -> &'static str {
-        match self {
-            Self::Allow => "some(where (p.eft == allow))",
-            Self::AllowUnlessDenied => "some(where (p.eft == allow)) && !some(where (p.eft == deny))",
-            Self::First => "priority(p.eft) || deny",
         }
     }
 }

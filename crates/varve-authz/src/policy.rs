@@ -7,8 +7,8 @@ use std::fmt;
 use std::sync::Arc;
 
 use crate::action::{ANY, Action, Object};
-use crate::engine::{Engine, SubjectEvaluator};
-use crate::error::{PolicyError, Problem};
+use crate::engine::Engine;
+use crate::error::PolicyError;
 use crate::model::Model;
 use crate::roles::Roles;
 use crate::rule::{Decision, Rule};
@@ -17,7 +17,6 @@ use crate::rule::{Decision, Rule};
 pub struct Policy {
     file: Arc<str>,
     rules: Vec<Arc<Rule>>,
-    roles: Roles,
     engine: Engine,
 }
 
@@ -35,15 +34,12 @@ impl Policy {
     ///
     /// # Errors
     ///
-    /// If the rules or the model are invalid. The error contains the line.
+    /// If the rules are invalid. The error contains the line.
     pub fn parse(model: Model, file: &str, text: &str) -> Result<Self, PolicyError> {
         let file: Arc<str> = file.into();
         let lines::Lines { rules, links } = lines::read(&file, text, &model)?;
-        let roles = Roles::of(&file, &links)?;
-        let unusable =
-            |problem| PolicyError::new(&model.file, model.matcher_line, Problem::Engine { problem });
-        let engine = Engine::build(&model, &rules, &links).map_err(unusable)?;
-        Ok(Self { file, rules, roles, engine })
+        let engine = Engine::new(model, &rules, Roles::of(&file, &links)?);
+        Ok(Self { file, rules, engine })
     }
 
     /// The name of the policy file.
@@ -58,30 +54,28 @@ impl Policy {
         &self.rules
     }
 
-    /// Decides whether a subject may do this, and returns the reason. Evaluates all rules of the subject; an
-    /// [`Authorizer`](crate::Authorizer) caches decisions.
+    /// Decides whether a subject may do this, and returns the reason.
     #[must_use]
     pub fn decide(&self, subject: &str, object: Object<'_>, action: Action) -> Decision {
-        let names = self.names_for(subject);
-        SubjectEvaluator { file: &self.file, subject, names, engine: &self.engine }.decide(object, action)
+        self.engine.evaluator(&self.file, subject).decide(object, action)
     }
 
     /// All subjects in the policy except roles, sorted. `*` means any subject.
     #[must_use]
     pub fn subjects(&self) -> Vec<&str> {
-        let named = self.rules.iter().map(|rule| rule.subject.as_str()).chain(self.roles.members());
-        let subjects: BTreeSet<&str> = named.filter(|name| !self.roles.is_role(name)).collect();
+        let named = self.rules.iter().map(|rule| rule.subject.as_str()).chain(self.engine.roles.members());
+        let subjects: BTreeSet<&str> = named.filter(|name| !self.engine.roles.is_role(name)).collect();
         subjects.into_iter().collect()
     }
 
     /// The rules that apply to a subject, in the order of the file.
     #[must_use]
     pub fn rules_about(&self, subject: &str) -> Vec<ApplicableRule> {
-        let names = self.names_for(subject);
+        let roles = self.engine.roles.all_of(subject);
         let applicable = |rule: &Arc<Rule>| {
             let via = match rule.subject.as_str() {
                 name if name == subject => None,
-                name if names.contains(name) => Some(name.to_owned()),
+                name if name == ANY || roles.contains(name) => Some(name.to_owned()),
                 _ => return None,
             };
             Some(ApplicableRule { rule: Arc::clone(rule), via })
@@ -89,16 +83,9 @@ impl Policy {
         self.rules.iter().filter_map(applicable).collect()
     }
 
-    /// The number of rules to evaluate for a subject.
-    pub(crate) fn rule_count_for(&self, subject: &str) -> usize {
-        self.engine.rules_for(&self.names_for(subject)).count()
-    }
-
-    /// A subject, its roles and `*`.
-    fn names_for<'a>(&'a self, subject: &'a str) -> BTreeSet<&'a str> {
-        let mut names = self.roles.all_of(subject);
-        names.extend([subject, ANY]);
-        names
+    /// The most rules that a decision compares in vain. 0 for usual models.
+    pub(crate) fn unindexed_rules(&self) -> usize {
+        self.engine.unindexed_rules
     }
 }
 

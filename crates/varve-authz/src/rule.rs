@@ -88,11 +88,6 @@ pub enum Basis {
         /// The file.
         file: Arc<str>,
     },
-    /// The model could not be evaluated. The request is denied.
-    Failure {
-        /// The error.
-        problem: Arc<str>,
-    },
 }
 
 impl Decision {
@@ -109,13 +104,13 @@ impl Decision {
     pub fn rule(&self) -> Option<&Arc<Rule>> {
         match &self.basis {
             Basis::Rule(rule) => Some(rule),
-            Basis::NoRule { .. } | Basis::Failure { .. } => None,
+            Basis::NoRule { .. } => None,
         }
     }
 
-    /// Whether a rule denies it, or the model failed. Both take precedence over rules that allow it.
+    /// Whether a rule denies it.
     pub(crate) fn is_explicit_deny(&self) -> bool {
-        !self.allowed && !matches!(self.basis, Basis::NoRule { .. })
+        !self.allowed && self.rule().is_some()
     }
 }
 
@@ -125,7 +120,6 @@ impl fmt::Display for Basis {
         match self {
             Self::Rule(rule) => write!(f, "rule {rule}"),
             Self::NoRule { file } => write!(f, "no rule of {file} allows it"),
-            Self::Failure { problem } => write!(f, "cannot evaluate the model: {problem}"),
         }
     }
 }

@@ -51,7 +51,7 @@ impl PolicyWatcher {
     /// If a file is unreadable or invalid. The error contains the line.
     pub fn start(source: PolicySource, blocking: Blocking) -> Result<(Authorizer, Self), PolicyError> {
         let contents = source.read()?;
-        let authorizer = Authorizer::new(source.compile(&contents)?, blocking);
+        let authorizer = Authorizer::new(source.compile(&contents)?);
         let watcher = Self { authorizer: authorizer.clone(), source, in_use: contents, blocking };
         Ok((authorizer, watcher))
     }

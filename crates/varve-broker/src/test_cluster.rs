@@ -14,7 +14,7 @@ use varve_authz::{Authorizer, Model, Policy};
 use varve_controller::{Command, FeatureLevel, TopicSettings};
 use varve_env::disk::FaultyDisk;
 use varve_env::net::BoxStream;
-use varve_env::{Blocking, Env, SeededEntropy};
+use varve_env::{Env, SeededEntropy};
 use varve_net::{OpenGate, PeerClient, PeerHandler, PeerIdentity, PeerNetwork, serve_peer};
 use varve_replica::{Acks, CommandLog, GroupSettings, GroupTiming, MemoryNetwork, Partition, Peers, Produce};
 use varve_storage::{Storage, StorageConfig};
@@ -105,7 +105,7 @@ pub(crate) fn anyone() -> RequestContext {
 /// A caller with a certificate and this policy.
 pub(crate) fn subject(name: &str, policy: &str) -> RequestContext {
     let policy = Policy::parse(Model::default(), "policy.csv", policy).unwrap();
-    let access = AccessControl::new(Authorizer::new(policy, Blocking::Pool), &Telemetry::off());
+    let access = AccessControl::new(Authorizer::new(policy), &Telemetry::off());
     let principal = Arc::new(access).principal(&name.into(), ([127, 0, 0, 1], 1).into());
     RequestContext { principal, ..anyone() }
 }

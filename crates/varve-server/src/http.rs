@@ -435,7 +435,7 @@ mod tests {
 
     fn access(policy: &str, telemetry: &Telemetry) -> Arc<AccessControl> {
         let policy = Policy::parse(Model::default(), "policy.csv", policy).unwrap();
-        Arc::new(AccessControl::new(Authorizer::new(policy, Blocking::Inline), telemetry))
+        Arc::new(AccessControl::new(Authorizer::new(policy), telemetry))
     }
 
     fn pages(policy: Option<&str>) -> Pages {

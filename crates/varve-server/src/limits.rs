@@ -3,19 +3,13 @@
 use std::time::Duration;
 
 use varve_api::limits::{CONSUME_BYTES_MAX, MESSAGE_BYTES_MAX};
-use varve_authz::CACHED_OBJECTS_MAX;
 use varve_broker::limits::PRODUCE_BYTES_IN_FLIGHT_MAX;
-use varve_controller::PARTITIONS_MAX;
 use varve_types::BATCH_BYTES_MAX;
 
 pub use varve_api::limits::GROUP_REQUEST_BYTES_MAX;
 
 // A response has up to `CONSUME_BYTES_MAX` of records, and the last batch may exceed that.
 const _: () = assert!(MESSAGE_BYTES_MAX >= BATCH_BYTES_MAX + CONSUME_BYTES_MAX);
-
-// Kafka clients periodically list all topics, which takes a decision of the policy for each one. The cache has room for
-// those of two clients.
-const _: () = assert!(CACHED_OBJECTS_MAX > 2 * PARTITIONS_MAX);
 
 /// HTTP/2 flow control window of a stream, in bytes: room for a batch of the largest size.
 pub const STREAM_WINDOW_BYTES: u32 = 8 * 1024 * 1024;

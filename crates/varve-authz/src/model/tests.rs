@@ -1,3 +1,4 @@
+use super::matcher::key_match;
 use super::*;
 
 /// The model of the book *Distributed Services with Go*.
@@ -16,16 +17,15 @@ fn default_with(from: &str, to: &str) -> String {
 #[test]
 fn the_default_model_supports_everything() {
     let model = Model::default();
-    let RuleFeatures { roles, prefixes, any_subject, any_action, .. } = model.features;
+    let RuleFeatures { roles, prefixes, any_subject, any_action } = model.features;
     assert!(roles && prefixes && any_subject && any_action);
     assert!(model.supports_deny() && model.is_effect_optional());
-    assert_eq!(model.matcher_line, 15);
 }
 
 #[test]
 fn the_model_of_the_book_works() {
     let model = Model::parse("model.conf", BOOK).unwrap();
-    let RuleFeatures { roles, prefixes, any_subject, any_action, .. } = model.features;
+    let RuleFeatures { roles, prefixes, any_subject, any_action } = model.features;
     assert!(!roles && !prefixes && !any_subject && !any_action);
     assert!(!model.supports_deny() && !model.is_effect_optional());
     assert_eq!(model.effect, ModelEffect::Allow);
@@ -37,9 +37,8 @@ fn ignores_space_comments_and_line_breaks() {
                 [policy_effect]\r\ne = some( where(p.eft==allow) )\r\n[matchers]\r\nm = r.sub == p.sub && \\\r\n  # no\r\n\
                 r.obj==p.obj&&r.act == p.act\r\n";
     let model = Model::parse("model.conf", text).unwrap();
-    assert_eq!(model.matcher, "r.sub == p.sub && r.obj==p.obj&&r.act == p.act");
+    assert_eq!(model.matcher, Model::parse("model.conf", BOOK).unwrap().matcher);
     assert_eq!(model.fields, [Field::Action, Field::Subject, Field::Object]);
-    assert_eq!(model.matcher_line, 9);
 }
 
 #[test]
@@ -147,11 +146,11 @@ fn errors_include_the_line() {
 fn recognises_matchers_that_require_the_subject() {
     let requires = |matcher: &str| {
         let text = BOOK.replace("r.sub == p.sub && r.obj == p.obj && r.act == p.act", matcher);
-        Model::parse("model.conf", &text).expect(matcher).features.requires_subject
+        Model::parse("model.conf", &text).expect(matcher).matcher.requires_subject()
     };
-    assert!(Model::default().features.requires_subject);
+    assert!(Model::default().matcher.requires_subject());
     for matcher in [
-        "r.sub == p.sub && r.obj == p.obj",
+        "(r.sub == p.sub && r.obj == p.obj)",
         "(r.obj == p.obj || r.obj == \"x\") && (p.sub == \"*\" || r.sub == p.sub)",
     ] {
         assert!(requires(matcher), "{matcher}");
@@ -163,8 +162,35 @@ fn recognises_matchers_that_require_the_subject() {
         "r.obj == p.obj && !(r.sub == p.sub)",
         "r.sub != p.sub && r.obj == p.obj",
         "r.sub == p.sub == (r.obj == p.obj)",
-        "(r.sub == p.sub && r.obj == p.obj)",
     ] {
         assert!(!requires(matcher), "{matcher}");
+    }
+}
+
+#[test]
+fn keys_match_prefixes() {
+    for (key, pattern) in [
+        ("logs-a", "logs-*"),
+        ("logs-", "logs-*"),
+        ("a", "*"),
+        ("*", "*"),
+        ("a", "a"),
+        ("group:a", "*"),
+        ("group:a", "group:*"),
+        ("groups", "group*"),
+    ] {
+        assert!(key_match(key, pattern), "{key} {pattern}");
+    }
+    for (key, pattern) in [
+        ("logs", "logs-*"),
+        ("a", "b"),
+        ("ab", "a"),
+        ("*", "a"),
+        ("é", "a*"),
+        ("group:a", "g*"),
+        ("group:a", "group*"),
+        ("group:a", "group:b*"),
+    ] {
+        assert!(!key_match(key, pattern), "{key} {pattern}");
     }
 }

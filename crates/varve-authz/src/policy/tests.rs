@@ -249,6 +249,8 @@ fn invalid_expressions_are_rejected() {
         "r.sub == p.sub &&",
         "(r.sub == p.sub",
         "r.sub , p.sub",
+        "r.sub == p.sub == r.obj",
+        "keyMatch(r.obj)",
     ] {
         let text = BOOK_MODEL.replace("r.sub == p.sub && r.obj == p.obj && r.act == p.act", matcher);
         let refused = Model::parse("model.conf", &text)
@@ -272,16 +274,6 @@ fn lists_subjects_and_their_rules() {
     assert_eq!(about("alice"), [(1, via("writers")), (2, None), (3, via("*"))]);
     assert_eq!(about("bob"), [(1, via("writers")), (3, via("*"))]);
     assert_eq!(about("*"), [(3, None)]);
-}
-
-#[test]
-fn only_rules_that_can_match_the_subject_are_evaluated() {
-    let policy = policy(
-        "p, a, t, produce\np, writers, logs-*, produce\np, staff, logs-x, produce, deny\ng, b, writers\ng, writers, staff\np, *, news, consume\n",
-    );
-    for (subject, rules) in [("a", 2), ("b", 3), ("staff", 2), ("c", 1), ("*", 1)] {
-        assert_eq!(policy.rule_count_for(subject), rules, "{subject}");
-    }
 }
 
 /// An independent implementation of the default model.
@@ -347,33 +339,6 @@ proptest! {
             let decision = policy.decide(&subject, Object::Topic(&topic), action);
             let line = decision.rule().map(|rule| rule.line - 1);
             prop_assert_eq!((decision.allowed, line), expected(&rules, &links, &subject, &topic, action), "{}", text);
-        }
-    }
-
-    /// Compares each decision with that of an engine that evaluates the rules of all subjects.
-    #[test]
-    fn rules_of_other_subjects_have_no_effect(
-        rules in prop::collection::btree_set(
-            "p, ([ab*]|r[12]), ([xy*]|x[xy]|x\\*), (produce|consume|\\*), (allow|deny)\n",
-            1..8,
-        ).prop_map(|rules| rules.into_iter().collect::<Vec<String>>()).prop_shuffle(),
-        first_rule_decides in any::<bool>(),
-        subject in "[abc]",
-        topic in "[xyz]|x[xyz]",
-    ) {
-        let effect = if first_rule_decides { "e = priority(p.eft) || deny" } else { DENY_TAKES_PRECEDENCE };
-        let text = crate::model::DEFAULT_MODEL.replace(DENY_TAKES_PRECEDENCE, effect);
-        let model = Model::parse("model.conf", &text).unwrap();
-        let mut model_for_all_rules = model.clone();
-        model_for_all_rules.features.requires_subject = false;
-        let text = rules.concat() + "g, a, r1\ng, r1, r2\n";
-        let [policy, policy_with_all_rules] =
-            [model, model_for_all_rules].map(|model| Policy::parse(model, "policy.csv", &text).unwrap());
-        for object in [Object::Topic(&topic), Object::Cluster, Object::SomeTopic] {
-            for action in [Action::Produce, Action::Describe] {
-                let expected = policy_with_all_rules.decide(&subject, object, action);
-                prop_assert_eq!(policy.decide(&subject, object, action), expected, "{} {}\n{}", object, action, text);
-            }
         }
     }
 

@@ -521,9 +521,9 @@ mod tests {
     use varve_broker::MemoryBudget;
     use varve_broker::access::AccessControl;
     use varve_broker::topics::NewTopic;
+    use varve_env::Env;
     use varve_env::disk::FaultyDisk;
     use varve_env::net::{Network, TcpNetwork};
-    use varve_env::{Blocking, Env};
     use varve_kafka::{
         FetchPartition, FetchRequest, FetchResponse, FetchTopic, PartitionProduceData, ResponseHeader,
         TopicProduceData,
@@ -585,7 +585,7 @@ mod tests {
             // Paused time does not wait for the thread that writes the leader's first entry.
             replica.recovered().await.unwrap();
         }
-        let authorizer = Authorizer::new(policy("p, alice, *, *\n"), Blocking::Inline);
+        let authorizer = Authorizer::new(policy("p, alice, *, *\n"));
         let access = Arc::new(AccessControl::new(authorizer, &Telemetry::off()));
         let metrics = RpcMetrics::new(&Telemetry::off(), None, methods());
         let responses = MemoryBudget::new(UNREAD_RESPONSE_BYTES_MAX);

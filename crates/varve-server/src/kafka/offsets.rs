@@ -54,7 +54,6 @@ async fn find_partition(
     topic: &str,
     partition: i32,
 ) -> Result<TopicPartition, ApiError> {
-    // The policy caches no decision about an invalid name, and would evaluate its rules for each partition.
     TopicName::new(topic)?;
     call.ctx.authorize(action, topic).await?;
     call.broker().topics.get(topic).await?.partition(partition_number(partition))

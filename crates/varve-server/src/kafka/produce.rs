@@ -175,7 +175,6 @@ impl ProduceHandler {
         let (broker, ctx) = (call.broker(), &call.ctx);
         let topic = match call.version {
             ..=12 => {
-                // The policy caches no decision about an invalid name, and would evaluate its rules for each batch.
                 TopicName::new(name).map_err(ApiError::from)?;
                 broker.topic_to_produce(ctx, name).await?
             }

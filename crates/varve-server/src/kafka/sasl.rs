@@ -94,9 +94,9 @@ mod tests {
     use varve_broker::access::AccessControl;
     use varve_broker::{MemoryBudget, Principal, RequestContext};
     use varve_cert::testing::{NEW, TestPki};
+    use varve_env::Env;
     use varve_env::disk::FaultyDisk;
     use varve_env::net::{BoxStream, Network, TcpNetwork};
-    use varve_env::{Blocking, Env};
     use varve_kafka::{ApiKey, Frame, Message, MetadataRequest, RequestHeader, ResponseHeader};
     use varve_net::{Mux, MuxLimits, NodeCheck, Protocol};
     use varve_telemetry::Telemetry;
@@ -127,7 +127,7 @@ mod tests {
     /// Serves the node's data to clients that log in.
     fn kafka_server(node: &Node) -> KafkaServer {
         let policy = Policy::parse(Model::default(), "policy.csv", "p, alice, *, *\n").unwrap();
-        let access = AccessControl::new(Authorizer::new(policy, Blocking::Inline), &Telemetry::off());
+        let access = AccessControl::new(Authorizer::new(policy), &Telemetry::off());
         let metrics = RpcMetrics::new(&Telemetry::off(), None, methods());
         let responses = MemoryBudget::new(UNREAD_RESPONSE_BYTES_MAX);
         KafkaServer::new(Arc::clone(&node.broker), metrics, responses, Some(Arc::new(access)))

@@ -134,7 +134,6 @@ fn unauthenticated(reason: &str, addr: SocketAddr, method: &str) -> ApiError {
 #[cfg(test)]
 mod tests {
     use varve_authz::{Action, Authorizer, Model, Policy};
-    use varve_env::Blocking;
     use varve_exporter::testing::readable_metrics;
 
     use super::*;
@@ -143,7 +142,7 @@ mod tests {
     async fn decisions_are_counted_by_action() {
         let (_exporter, telemetry) = readable_metrics();
         let policy = Policy::parse(Model::default(), "policy.csv", "p, writer, *, produce\n").unwrap();
-        let authorizer = Authorizer::new(policy, Blocking::Inline);
+        let authorizer = Authorizer::new(policy);
         let access = Arc::new(AccessControl::new(authorizer, &telemetry));
         let addr = SocketAddr::from(([127, 0, 0, 1], 1));
         let Principal::Subject(writer) = access.principal(&"writer".into(), addr) else {
