@@ -14,8 +14,8 @@ use crate::{LimitReached, MuxLimits, Security};
 /// The HTTP/2 connection preface (RFC 9113, section 3.4).
 pub const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
-/// First byte of a peer connection. No text protocol starts with it.
-pub const PEER_BYTE: u8 = 0x01;
+/// First byte of a peer connection. No text starts with it, and no length of a Kafka request.
+pub const PEER_BYTE: u8 = 0xf5;
 
 /// Limit of bytes needed to detect the protocol.
 const PREFACE_BYTES_MAX: usize = HTTP2_PREFACE.len();
@@ -43,6 +43,9 @@ const KAFKA_HEAD_BYTES: usize = 8;
 /// Length of the shortest request of Kafka's protocol, without the length itself.
 const KAFKA_LENGTH_MIN: u32 = 10;
 
+/// Largest first byte of the length of a request of Kafka's protocol: it is shorter than 128 MiB.
+const KAFKA_FIRST_BYTE_MAX: u8 = 0x07;
+
 /// The largest API key and version that count as Kafka's protocol. Kafka 4.4 has keys up to 92 and versions up to 18.
 const KAFKA_API_KEY_MAX: u16 = 150;
 const KAFKA_API_VERSION_MAX: u16 = 40;
@@ -66,7 +69,7 @@ fn classify(bytes: &[u8]) -> Classified {
     if bytes.first() == Some(&PEER_BYTE) {
         return Classified::Known(Protocol::Peer);
     }
-    if bytes.first() == Some(&0) {
+    if bytes.first().is_some_and(|first| *first <= KAFKA_FIRST_BYTE_MAX) {
         return classify_kafka(bytes);
     }
     if bytes.starts_with(HTTP2_PREFACE) {
@@ -82,7 +85,7 @@ fn classify(bytes: &[u8]) -> Classified {
     Classified::Unknown
 }
 
-/// Classifies bytes that start with 0, as every first request of Kafka's protocol does: it is shorter than 16 MiB.
+/// Classifies bytes that start like the length of a request of Kafka's protocol.
 fn classify_kafka(bytes: &[u8]) -> Classified {
     let Some(head) = bytes.first_chunk::<KAFKA_HEAD_BYTES>() else { return Classified::Undecided };
     let [length_0, length_1, length_2, length_3, key_0, key_1, version_0, version_1] = *head;
@@ -300,7 +303,7 @@ mod tests {
             HTTP2_PREFACE,
             b"GET / HTTP/1.1\r\n\r\n",
             b"PATCH / HTTP/1.0\r\n\r\n",
-            b"\x01VARVE",
+            b"\xf5VARVE",
             b"\0\0\0\x12\0\x12\0\x04",
             b"\0\0\0\x05\0\x12\0\x04",
             b"\x16\x03\x01",
@@ -329,6 +332,8 @@ mod tests {
         let kafka = |head: &[u8; 8]| classify(head);
         assert_eq!(kafka(b"\0\0\0\x12\0\x12\0\x04"), Classified::Known(Protocol::Kafka), "ApiVersions");
         assert_eq!(kafka(b"\0\xff\xff\xff\0\0\0\x0d"), Classified::Known(Protocol::Kafka), "Produce");
+        assert_eq!(kafka(b"\x01\0\0\0\0\0\0\x0d"), Classified::Known(Protocol::Kafka), "16 MiB");
+        assert_eq!(kafka(b"\x06\x40\0\0\0\0\0\x0d"), Classified::Known(Protocol::Kafka), "100 MiB");
         for unknown in [b"\0\0\0\x09\0\x12\0\x04", b"\0\0\0\x12\x01\x12\0\x04", b"\0\0\0\x12\0\x12\x01\x04"] {
             assert_eq!(kafka(unknown), Classified::Unknown, "{unknown:?}");
         }

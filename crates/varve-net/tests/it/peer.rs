@@ -127,7 +127,7 @@ async fn nodes_of_another_cluster_are_refused() {
 #[tokio::test]
 async fn an_invalid_hello_closes_the_connection() {
     let address = Address::default();
-    for sent in [&b"\x01VRVPxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxx"[..], b"GET / HTTP/1.1\r\n"] {
+    for sent in [&b"\xf5VRVPxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxx"[..], b"GET / HTTP/1.1\r\n"] {
         let end = serve_once(TWO, &address).await;
         let to = address.lock().unwrap().unwrap().to_string();
         let mut stream: BoxStream = TcpNetwork.connect(to).await.unwrap();

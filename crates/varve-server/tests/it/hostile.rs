@@ -109,7 +109,7 @@ fn greeting(cluster_id: &str) -> Vec<u8> {
     hello.extend_from_slice(&2_u64.to_le_bytes());
     hello.extend_from_slice(&1_u64.to_le_bytes());
     hello.extend_from_slice(&crc32c(&hello).to_le_bytes());
-    [&[1][..], &hello].concat()
+    [&[varve_net::PEER_BYTE][..], &hello].concat()
 }
 
 /// The header of a request frame with this payload size and payload checksum.

@@ -366,6 +366,16 @@ async fn invalid_requests_close_only_their_connection() {
     assert_eq!(healthy.ask(ApiVersionsRequest::default()).await.error_code, ErrorCode::NONE);
 }
 
+#[tokio::test]
+async fn first_request_of_a_connection_may_be_large() {
+    let (node, mut client) = start().await;
+    create_topic(&mut client, 1, &[]).await;
+    let mut client = KafkaClient::connect(node.node.rpc_addr()).await;
+    let appended = append_bytes(&mut client, vec![0; 16 * 1024 * 1024].into()).await;
+    assert!(appended.is_err(), "the request is answered, and has no valid batch");
+    assert_eq!(append(&mut client, &["x"]).await, Ok(0));
+}
+
 /// A client announces large requests, and then sends nothing.
 #[tokio::test]
 async fn client_that_uses_up_its_memory_does_not_stop_others() {

@@ -238,7 +238,7 @@ async fn other_protocols_get_a_short_answer() {
     assert!(answer.starts_with("HTTP/1.1 404 ") && answer.contains("/livez"), "{answer}");
 
     // A TLS client gets a plaintext answer, which every TLS library reports as a server without TLS.
-    for (other, answer) in [(&b"\x01peer"[..], &b""[..]), (b"\x16\x03\x01\x02\x00\x01", b"HTTP/1.1 400 ")] {
+    for (other, answer) in [(&b"\xf5peer"[..], &b""[..]), (b"\x16\x03\x01\x02\x00\x01", b"HTTP/1.1 400 ")] {
         let mut stream = TcpStream::connect(node.node.rpc_addr()).await.unwrap();
         stream.write_all(other).await.unwrap();
         let mut rest = Vec::new();

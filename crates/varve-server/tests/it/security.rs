@@ -560,7 +560,7 @@ async fn tls_and_plaintext_mismatches_are_reported() {
     let mut answer = String::new();
     within(curl.read_to_string(&mut answer)).await.unwrap();
     assert!(answer.starts_with("HTTP/1.1 400") && answer.contains("https"), "{answer}");
-    for bytes in [&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..], b"\x01", b"\0\0\0\0", b"\x16\x03\x01\xff\xff"] {
+    for bytes in [&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..], b"\xf5", b"\0\0\0\0", b"\x16\x03\x01\xff\xff"] {
         let mut stream = TcpStream::connect(node.rpc_addr()).await.unwrap();
         stream.write_all(bytes).await.unwrap();
         let mut rest = Vec::new();
