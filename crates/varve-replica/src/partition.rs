@@ -289,10 +289,10 @@ impl Partition {
             Start::TailMinus(n) => Offset::new(self.progress().high_watermark.get().saturating_sub(n)),
             Start::Time(time) => {
                 // If no record has this time yet, a record that is appended during the search may be the first one.
-                let search = self.search_log(move |log, high_watermark| {
-                    Ok(log.offset_at_time(time)?.unwrap_or(high_watermark))
-                });
-                search.await?
+                let high_watermark = self.progress().high_watermark;
+                let log = self.log().clone();
+                let found = self.shared.env.blocking.run(move || log.offset_at_time(time)).await;
+                found.map_err(|error| self.read_error(Offset::default(), error))?.unwrap_or(high_watermark)
             }
         };
         // Read now: the log may have been trimmed during the search.
@@ -303,22 +303,23 @@ impl Partition {
     /// The first committed record with a create time of at least `time`; `None` if there is none. Producers set the
     /// create times, which can be in any order, while [`Start::Time`] refers to append times.
     ///
+    /// Blocks on the disk, and decompresses batches: the caller limits how many searches run at a time.
+    ///
     /// # Errors
     /// If the log is damaged or cannot be read.
-    pub async fn offset_at_create_time(
-        &self,
-        time: Timestamp,
-    ) -> Result<Option<TimestampedOffset>, ReadError> {
-        self.search_log(move |log, high_watermark| log.offset_at_create_time(time, high_watermark)).await
+    pub fn offset_at_create_time(&self, time: Timestamp) -> Result<Option<TimestampedOffset>, ReadError> {
+        let found = self.log().offset_at_create_time(time, self.progress().high_watermark);
+        found.map_err(|error| self.read_error(Offset::default(), error))
     }
 
     /// The committed record with the greatest create time, the first one if there are several; `None` if there are no
-    /// records.
+    /// records. Blocks like [`Partition::offset_at_create_time`].
     ///
     /// # Errors
-    /// As for [`Partition::offset_at_create_time`].
-    pub async fn max_create_time(&self) -> Result<Option<TimestampedOffset>, ReadError> {
-        self.search_log(PartitionLog::max_create_time).await
+    /// If the log is damaged or cannot be read.
+    pub fn max_create_time(&self) -> Result<Option<TimestampedOffset>, ReadError> {
+        let found = self.log().max_create_time(self.progress().high_watermark);
+        found.map_err(|error| self.read_error(Offset::default(), error))
     }
 
     /// Deletes the records before `before`, or before the high watermark if that is lower, and frees the segments that
@@ -569,16 +570,6 @@ impl Partition {
         let log = log.clone();
         let read = self.shared.env.blocking.run(move || log.read(from, until, max_bytes)).await;
         read.map_err(|error| self.read_error(from, error))
-    }
-
-    /// Runs a search with the current high watermark. It may block on the disk.
-    async fn search_log<T: Send + 'static>(
-        &self,
-        search: impl FnOnce(&PartitionLog, Offset) -> Result<T, storage::ReadError> + Send + 'static,
-    ) -> Result<T, ReadError> {
-        let (log, high_watermark) = (self.log().clone(), self.progress().high_watermark);
-        let found = self.shared.env.blocking.run(move || search(&log, high_watermark)).await;
-        found.map_err(|error| self.read_error(Offset::default(), error))
     }
 
     fn read_error(&self, offset: Offset, error: storage::ReadError) -> ReadError {

@@ -7,7 +7,9 @@ use varve_replica::{Consistency, Partition, Peers, Progress, ReadError, Start};
 use varve_storage::TimestampedOffset;
 use varve_types::{ApiError, Offset, Timestamp};
 
+use crate::access::RequestContext;
 use crate::boxed;
+use crate::cpu_pool::{CpuPool, Effort};
 use crate::error::timed_out;
 use crate::forward::{LogEnd, LogRange, OutOfRange, ReadStart, Tail};
 use crate::limits::FRESHNESS_TIMEOUT;
@@ -97,6 +99,8 @@ pub(super) async fn wait_until_current(
 /// If the partition has no leader, or the records cannot be read.
 #[boxed]
 pub async fn find_by_create_time(
+    cpu_pool: &CpuPool,
+    ctx: &RequestContext,
     target: &TopicPartition,
     replica: &Partition,
     time: Option<Timestamp>,
@@ -106,11 +110,13 @@ pub async fn find_by_create_time(
     if replica.participates() {
         wait_until_current(target, replica, Consistency::Linearizable).await?;
     }
-    let found = match time {
-        Some(time) => replica.offset_at_create_time(time).await,
-        None => replica.max_create_time().await,
+    let replica = replica.clone();
+    let search = move || match time {
+        Some(time) => replica.offset_at_create_time(time),
+        None => replica.max_create_time(),
     };
-    found.map_err(|error| target.read_error(error))
+    // The search reads and decompresses batches of any size.
+    cpu_pool.run(ctx, Effort::Unknown, search).await.map_err(|error| target.read_error(error))
 }
 
 /// Describes the end of this node's replica.
@@ -137,23 +143,54 @@ pub(crate) async fn append_time(replica: &Partition, offset: Offset) -> Option<T
 
 #[cfg(test)]
 mod tests {
+    use std::sync::mpsc;
+
+    use futures::FutureExt;
+    use varve_replica::Acks;
     use varve_types::Reason;
 
     use super::*;
-    use crate::test_cluster::{TestCluster, until, within};
+    use crate::limits::CLIENT_CPU_TASKS_MAX;
+    use crate::test_cluster::{TestCluster, anyone, produce, subject, until, within};
     use crate::topics::Replica;
 
     #[tokio::test]
     async fn new_leader_finds_the_last_record_by_its_create_time() {
-        let (_cluster, _, target) = TestCluster::start_with_new_leader().await;
+        let (cluster, leader, target) = TestCluster::start_with_new_leader().await;
+        let pool = &cluster.brokers[&leader].cpu_pool;
         let Replica::Open(replica) = target.replica() else { panic!("the replica is open") };
         for time in [Some(TestCluster::SECOND_TIME), None] {
-            let find = async || match within(find_by_create_time(&target, replica, time)).await {
-                Err(error) if matches!(error.reason, Reason::NoLeader | Reason::NotLeader) => None,
-                found => Some(found.unwrap()),
-            };
+            let find =
+                async || match within(find_by_create_time(pool, &anyone(), &target, replica, time)).await {
+                    Err(error) if matches!(error.reason, Reason::NoLeader | Reason::NotLeader) => None,
+                    found => Some(found.unwrap()),
+                };
             let found = until("the leader answers", find).await;
             assert_eq!(found.map(|found| found.offset), Some(Offset::new(1)));
         }
+    }
+
+    #[tokio::test]
+    async fn search_by_create_time_waits_for_other_work_of_its_client() {
+        let cluster = TestCluster::start(1).await;
+        cluster.create_topic("events", 1).await;
+        let broker = cluster.any();
+        let target = broker.topics.known("events").unwrap().partition(0).unwrap();
+        within(broker.produce(&anyone(), &target, produce(b"value", Acks::Quorum))).await.unwrap();
+        let (target, replica) = broker.topics.open_replicas().remove(0);
+        let [alice, bob] = ["alice", "bob"].map(|name| subject(name, "p, *, *, *\n"));
+        let mut ends = Vec::new();
+        for _ in 0..CLIENT_CPU_TASKS_MAX {
+            let (end, ended) = mpsc::channel::<()>();
+            let work = broker.cpu_pool.run(&alice, Effort::Unknown, move || ended.recv());
+            assert!(tokio::task::unconstrained(work).now_or_never().is_none());
+            ends.push(end);
+        }
+        let mut waiting = find_by_create_time(&broker.cpu_pool, &alice, &target, &replica, None);
+        assert!(timeout(Duration::from_millis(100), &mut waiting).await.is_err());
+        let other = find_by_create_time(&broker.cpu_pool, &bob, &target, &replica, None);
+        assert!(within(other).await.unwrap().is_some());
+        drop(ends);
+        assert!(within(waiting).await.unwrap().is_some());
     }
 }

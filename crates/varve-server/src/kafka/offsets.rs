@@ -92,7 +92,7 @@ async fn try_find_offset(
     let Replica::Open(replica) = target.replica() else { return Ok(ListOffsetsPartitionResponse::default()) };
     let time = (timestamp != MAX_TIMESTAMP).then(|| Timestamp::new(timestamp));
     // Without a record, offset and timestamp are -1, which is no error.
-    let Some(found) = find_by_create_time(&target, replica, time).await? else {
+    let Some(found) = find_by_create_time(&broker.cpu_pool, &ctx, &target, replica, time).await? else {
         return Ok(ListOffsetsPartitionResponse::default());
     };
     Ok(ListOffsetsPartitionResponse {
