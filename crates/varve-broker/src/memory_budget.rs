@@ -11,7 +11,7 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use crate::access::Principal;
-use crate::limits::STREAM_BYTES_IN_FLIGHT_MAX;
+use crate::limits::{LARGE_REQUESTS_PERCENT_MAX, STREAM_BYTES_IN_FLIGHT_MAX};
 
 /// Memory that clients share, for requests that are arriving or not yet answered. A clone is another handle.
 ///
@@ -21,15 +21,15 @@ use crate::limits::STREAM_BYTES_IN_FLIGHT_MAX;
 ///
 /// - One client may reserve at most half of the memory. It may announce large requests without sending them, or its
 ///   batches may wait for a partition without a leader.
-/// - All large requests together may reserve at most half of it. Requests get their memory in order, so that small ones
-///   would otherwise wait behind a few large ones on slow connections.
+/// - All large requests together leave a part of it. Requests get their memory in order, so that small ones would
+///   otherwise wait behind a few large ones on slow connections. One client alone cannot reach this limit.
 #[derive(Clone, Debug)]
 pub struct MemoryBudget(Arc<Shared>);
 
 #[derive(Debug)]
 struct Shared {
     bytes: usize,
-    /// The bytes that one client may reserve, and that all large requests together may reserve.
+    /// The bytes that one client may reserve.
     share_bytes: usize,
     free: Arc<Semaphore>,
     /// Large requests have to reserve their memory here too.
@@ -144,12 +144,12 @@ impl MemoryBudget {
         let bytes = bytes.min(u32::MAX as usize);
         // A small budget is shared without limits, because a single request may need all of it.
         let share_bytes = (bytes / 2).max(STREAM_BYTES_IN_FLIGHT_MAX).min(bytes);
-        let (free, free_for_large) = (Semaphore::new(bytes), Semaphore::new(share_bytes));
+        let large_bytes = (bytes / 100 * LARGE_REQUESTS_PERCENT_MAX).max(share_bytes);
         Self(Arc::new(Shared {
             bytes,
             share_bytes,
-            free: Arc::new(free),
-            free_for_large: Arc::new(free_for_large),
+            free: Arc::new(Semaphore::new(bytes)),
+            free_for_large: Arc::new(Semaphore::new(large_bytes)),
             clients: Mutex::default(),
         }))
     }
@@ -312,6 +312,13 @@ mod tests {
     }
 
     #[test]
+    fn large_requests_of_one_client_do_not_delay_those_of_others() {
+        let budget = MemoryBudget::new(256 * MIB);
+        let _announced = [0, 1].map(|_| client(&budget, 1).try_reserve(64 * MIB).unwrap());
+        assert!(client(&budget, 2).reserve(100 * MIB).now_or_never().is_some());
+    }
+
+    #[test]
     fn request_that_is_larger_than_the_budget_takes_all_of_it() {
         let budget = MemoryBudget::new(16 * MIB);
         let permit = client(&budget, 1).try_reserve(20 * MIB).unwrap();
@@ -343,10 +350,7 @@ mod tests {
         assert_eq!(budget.used_bytes(), 100 * MIB);
         permit.shrink(40 * MIB);
         assert_eq!(budget.used_bytes(), 40 * MIB);
-        assert!(
-            client.try_reserve(88 * MIB).is_some(),
-            "the rest of what one client and large requests may use"
-        );
+        assert!(client.try_reserve(88 * MIB).is_some(), "the rest of what one client may use");
     }
 
     #[test]

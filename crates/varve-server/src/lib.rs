@@ -7,6 +7,7 @@
 //! It must never know the command line or where settings come from: it receives a [`NodeConfig`]. Start reading at
 //! [`Node`], then `grpc`.
 
+mod arrival;
 mod config;
 mod discovery;
 mod error;

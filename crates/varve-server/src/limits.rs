@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use varve_api::limits::{CONSUME_BYTES_MAX, MESSAGE_BYTES_MAX};
-use varve_broker::limits::PRODUCE_BYTES_IN_FLIGHT_MAX;
+use varve_broker::limits::{LARGE_REQUESTS_PERCENT_MAX, PRODUCE_BYTES_IN_FLIGHT_MAX};
 use varve_types::BATCH_BYTES_MAX;
 
 pub use varve_api::limits::GROUP_REQUEST_BYTES_MAX;
@@ -48,8 +48,11 @@ pub const PRODUCE_ITEMS_MAX: usize = 250_000;
 /// clients (franz-go, sarama) send as many batches as fit into it.
 pub const KAFKA_PRODUCE_BYTES_MAX: usize = 100 * 1024 * 1024;
 
-// One client can reserve half of the memory for produce requests.
-const _: () = assert!(KAFKA_PRODUCE_BYTES_MAX <= PRODUCE_BYTES_IN_FLIGHT_MAX / 2);
+// One client can reserve half of the memory for produce requests, which leaves enough for any request of another one.
+const _: () = assert!(
+    KAFKA_PRODUCE_BYTES_MAX + PRODUCE_BYTES_IN_FLIGHT_MAX / 2
+        <= PRODUCE_BYTES_IN_FLIGHT_MAX / 100 * LARGE_REQUESTS_PERCENT_MAX
+);
 
 /// Largest request of a Kafka client, except for produce requests, in bytes: the leader of a consumer group sends the
 /// assignment of all members.
@@ -95,10 +98,10 @@ pub const UNAUTHENTICATED_WINDOW_BYTES: u32 = 64 * 1024;
 /// Largest HTTP/2 frame of such a client, in bytes. HTTP/2 permits no lower limit.
 pub const UNAUTHENTICATED_FRAME_BYTES_MAX: u32 = 16 * 1024;
 
-/// Longest time for a request, or a batch of a stream, to arrive completely.
+/// A request, or a batch of a stream, must arrive at a pace at which it is complete within this time.
 pub const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Longest pause in the arrival of a request, or of a batch of a stream.
+/// How far its arrival may fall behind that pace. This is also the longest pause.
 pub const ARRIVAL_PAUSE_MAX: Duration = Duration::from_secs(10);
 
 /// Longest time that a produce stream waits for memory. Meanwhile its unread data uses up the flow control window of

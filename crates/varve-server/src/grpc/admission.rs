@@ -21,7 +21,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use http_body::{Body as HttpBody, Frame, SizeHint};
-use tokio::time::{Instant, Sleep, sleep_until, timeout};
+use tokio::time::{Sleep, sleep_until, timeout};
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::{Service, http};
@@ -33,10 +33,9 @@ use varve_broker::limits::PRODUCE_BYTES_IN_FLIGHT_MAX;
 use varve_broker::{ClientBudget, MemoryBudget, MemoryPermit, Principal};
 
 use super::record_counter::{ITEM_BYTES, MessageType, RecordCounter};
+use crate::arrival::{ArrivalDeadline, too_slow};
 use crate::http::with_memory;
-use crate::limits::{
-    ARRIVAL_PAUSE_MAX, ARRIVAL_TIMEOUT, MEMORY_WAIT_MAX, PRODUCE_ITEMS_MAX, REQUEST_BYTES_MAX,
-};
+use crate::limits::{MEMORY_WAIT_MAX, PRODUCE_ITEMS_MAX, REQUEST_BYTES_MAX};
 use crate::security::ConnectInfo;
 
 // One client can reserve half of the memory for produce requests. A request that needs more would never be accepted.
@@ -329,25 +328,6 @@ fn no_memory() -> Status {
     to_status(overloaded("produce-bytes-in-flight", message))
 }
 
-/// When a message must be complete.
-struct Deadline {
-    end: Instant,
-    /// Ends earlier if no more of the message arrives.
-    timer: Pin<Box<Sleep>>,
-}
-
-impl Deadline {
-    fn new() -> Self {
-        let now = Instant::now();
-        Self { end: now + ARRIVAL_TIMEOUT, timer: Box::pin(sleep_until(now + ARRIVAL_PAUSE_MAX)) }
-    }
-
-    /// More of the message has arrived.
-    fn extend(&mut self) {
-        self.timer.as_mut().reset((Instant::now() + ARRIVAL_PAUSE_MAX).min(self.end));
-    }
-}
-
 /// The body of a request, which passes each message on once its memory is reserved.
 struct ArrivingBody<B> {
     body: B,
@@ -369,7 +349,7 @@ struct ArrivingBody<B> {
     /// Bytes at the start of `waiting` that belong to the prefix, and therefore contain no records.
     prefix_left: usize,
     /// Set when the body first has to wait for the rest of the current message.
-    deadline: Option<Deadline>,
+    deadline: Option<(ArrivalDeadline, Pin<Box<Sleep>>)>,
 }
 
 impl<B> ArrivingBody<B> {
@@ -411,6 +391,8 @@ impl<B> ArrivingBody<B> {
             let reserved = if length > MESSAGE_BYTES_MAX { 0 } else { length };
             self.permits.push(ready!(self.memory.poll_reserve(cx, reserved))?);
             self.prefix.clear();
+            // The pace depends on the length.
+            self.deadline = None;
             (self.counter, self.items) = (RecordCounter::new(self.message, length), 0);
             if length > SMALL_MESSAGE_BYTES {
                 self.left = length;
@@ -475,17 +457,23 @@ where
                 if self.left == 0 && self.memory.is_of_stream() {
                     return Poll::Pending;
                 }
-                ready!(self.deadline.get_or_insert_with(Deadline::new).timer.as_mut().poll(cx));
-                let (pause, all) = (ARRIVAL_PAUSE_MAX.as_secs(), ARRIVAL_TIMEOUT.as_secs());
-                let late = format!("nothing of the request arrived for {pause} s, or not all within {all} s");
-                return Poll::Ready(Some(Err(Status::deadline_exceeded(late))));
+                let missing = self.left.max(PREFIX_BYTES);
+                let (_, timer) = self.deadline.get_or_insert_with(|| {
+                    let deadline = ArrivalDeadline::new(missing);
+                    (deadline, Box::pin(sleep_until(deadline.at())))
+                });
+                ready!(timer.as_mut().poll(cx));
+                return Poll::Ready(Some(Err(Status::deadline_exceeded(too_slow()))));
             };
-            if let Some(deadline) = &mut self.deadline {
-                deadline.extend();
-            }
             match frame {
                 Some(Ok(frame)) => match frame.into_data() {
-                    Ok(data) => self.waiting = data,
+                    Ok(data) => {
+                        if let Some((deadline, timer)) = &mut self.deadline {
+                            deadline.extend(data.len());
+                            timer.as_mut().reset(deadline.at());
+                        }
+                        self.waiting = data;
+                    }
                     Err(other) => return Poll::Ready(Some(Ok(other))),
                 },
                 end => return Poll::Ready(end),
@@ -505,8 +493,10 @@ where
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::limits::{ARRIVAL_PAUSE_MAX, ARRIVAL_TIMEOUT};
     use std::future::poll_fn;
     use tokio::sync::mpsc;
+    use tokio::time::Instant;
 
     /// A body that a test sends.
     struct SentBody(mpsc::UnboundedReceiver<Bytes>);
@@ -721,13 +711,15 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn message_that_arrives_slowly_has_a_deadline_too() {
-        let budget = MemoryBudget::new(100);
+    async fn message_that_trickles_in_is_refused() {
+        let budget = MemoryBudget::new(10_000);
         let mut arriving = stream(&budget);
         let (send, begun) = (arriving.send.clone(), Instant::now());
         let sending = tokio::spawn(async move {
-            for byte in message(80) {
-                drop(send.send(Bytes::copy_from_slice(&[byte])));
+            let sent = message(10_000);
+            let (prefix, content) = sent.split_at(PREFIX_BYTES);
+            for part in [prefix].into_iter().chain(content.chunks(1)) {
+                drop(send.send(Bytes::copy_from_slice(part)));
                 tokio::time::sleep(ARRIVAL_PAUSE_MAX / 2).await;
             }
         });
@@ -737,7 +729,7 @@ mod tests {
             }
         };
         assert_eq!(late.code(), tonic::Code::DeadlineExceeded);
-        assert!(begun.elapsed() >= ARRIVAL_TIMEOUT);
+        assert!(begun.elapsed() < 2 * ARRIVAL_PAUSE_MAX);
         sending.abort();
     }
 }

@@ -12,7 +12,7 @@ use futures::future::BoxFuture;
 use thiserror::Error;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader, ReadHalf, WriteHalf, split};
 use tokio::sync::mpsc;
-use tokio::time::{sleep, timeout};
+use tokio::time::{sleep, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
@@ -27,8 +27,9 @@ use varve_net::{Connection, ConnectionSlot};
 use super::produce::ProduceHandler;
 use super::sasl::{self, SaslLogin};
 use super::{Call, KafkaServer, handlers, metadata};
+use crate::arrival::{ArrivalDeadline, too_slow};
 use crate::limits::{
-    ARRIVAL_PAUSE_MAX, ARRIVAL_TIMEOUT, CONNECTION_AGE_GRACE, KAFKA_FETCH_ANSWER_BYTES_SMALL, KAFKA_IDLE_MAX,
+    ARRIVAL_PAUSE_MAX, CONNECTION_AGE_GRACE, KAFKA_FETCH_ANSWER_BYTES_SMALL, KAFKA_IDLE_MAX,
     KAFKA_PRODUCE_BYTES_MAX, KAFKA_REQUEST_BYTES_MAX, KAFKA_REQUESTS_WAITING_MAX, REQUEST_BYTES_MAX,
     UNAUTHENTICATED_REQUEST_BYTES_MAX,
 };
@@ -105,11 +106,7 @@ pub(super) enum ConnectionError {
     /// The client is gone, or the connection broke.
     #[error("the connection broke: {0}")]
     Io(#[from] io::Error),
-    #[error(
-        "nothing of a request arrived for {} s, or not all within {} s",
-        ARRIVAL_PAUSE_MAX.as_secs(),
-        ARRIVAL_TIMEOUT.as_secs()
-    )]
+    #[error("{}", too_slow())]
     Slow,
     #[error("the client read nothing for {} s", KAFKA_IDLE_MAX.as_secs())]
     Unread,
@@ -376,8 +373,7 @@ impl Session {
         };
         let mut request = BytesMut::with_capacity(bytes.max(key_and_version.len()));
         request.extend_from_slice(key_and_version);
-        let arrived = timeout(ARRIVAL_TIMEOUT, self.read_rest(&mut request, bytes)).await;
-        arrived.map_err(|_| ConnectionError::Slow)??;
+        self.read_rest(&mut request, bytes).await?;
         let mut body = request.freeze();
         let header = RequestHeader::decode(&mut body).map_err(ConnectionError::InvalidHeader)?;
         let unsupported =
@@ -388,11 +384,14 @@ impl Session {
 
     /// Reads until a request has this many bytes.
     async fn read_rest(&mut self, request: &mut BytesMut, bytes: usize) -> Result<(), ConnectionError> {
+        let mut deadline = ArrivalDeadline::new(bytes);
         while request.len() < bytes {
             let missing = (bytes - request.len()) as u64;
             let mut rest = (&mut self.read).take(missing);
-            if in_time(ARRIVAL_PAUSE_MAX, rest.read_buf(request)).await? == 0 {
-                return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
+            let read = timeout_at(deadline.at(), rest.read_buf(request)).await;
+            match read.map_err(|_| ConnectionError::Slow)?? {
+                0 => return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
+                arrived => deadline.extend(arrived),
             }
         }
         Ok(())
@@ -487,8 +486,7 @@ impl Session {
             return Err(ConnectionError::TooLarge { bytes, max });
         }
         let mut message = BytesMut::with_capacity(bytes);
-        let arrived = timeout(ARRIVAL_TIMEOUT, self.read_rest(&mut message, bytes)).await;
-        arrived.map_err(|_| ConnectionError::Slow)??;
+        self.read_rest(&mut message, bytes).await?;
         let response = self.log_in(&SaslAuthenticateRequest { auth_bytes: message.freeze() }).await?;
         let has_succeeded = response.error_code == ErrorCode::NONE;
         Ok(has_succeeded.then(|| EncodedAnswer::without_header(&response.auth_bytes).into_pending()))
@@ -624,6 +622,24 @@ mod tests {
         }
         client.stream.write_all_buf(&mut fetch(0)).await.unwrap();
         read_answer(&mut client.stream).await;
+    }
+
+    #[tokio::test]
+    async fn large_request_that_trickles_in_releases_its_memory() {
+        let mut client = send_fetch(None, 0).await;
+        read_answer(&mut client.stream).await;
+        client.stream.set_nodelay(true).unwrap();
+        client.stream.write_u32(KAFKA_PRODUCE_BYTES_MAX as u32).await.unwrap();
+        client.stream.write_all(&[0, ApiKey::Produce as u8, 0, VERSION as u8]).await.unwrap();
+        let budget = &client.node.broker.produce_budget;
+        let mut used = Vec::new();
+        for _ in 0..2 * ARRIVAL_PAUSE_MAX.as_secs() {
+            // This fails once the server has closed the connection.
+            drop(client.stream.write_u8(0).await);
+            sleep(Duration::from_secs(1)).await;
+            used.push(budget.used_bytes());
+        }
+        assert!(used.contains(&KAFKA_PRODUCE_BYTES_MAX) && used.ends_with(&[0]), "{used:?}");
     }
 
     /// Their client does not repeat them, and may not notice the end of the connection.
