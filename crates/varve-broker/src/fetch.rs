@@ -3,9 +3,11 @@
 //! [`Broker::fetch`] returns one piece. [`Reader::stream`] follows the partition.
 
 mod local_replica;
+mod memory;
 mod stream;
 
 pub use local_replica::find_by_create_time;
+pub use memory::ReadMemory;
 pub use stream::StreamEvent;
 
 pub(crate) use local_replica::{append_time, begin_read, log_end, refresh_high_watermark, tail};
@@ -19,7 +21,7 @@ use bytes::Bytes;
 use tokio::time::{sleep, timeout};
 use varve_authz::Action;
 use varve_replica::{Consistency, Partition, Progress, ProgressWatcher, ReadError, Start};
-use varve_storage::StoredBatch;
+use varve_storage::{BoundedRead, StoredBatch};
 use varve_types::{
     ApiError, Batch, BatchError, Compression, Limits, Offset, OwnedRecords, Reason, Record, Timestamp,
 };
@@ -29,12 +31,10 @@ use crate::access::{Permission, RequestContext};
 use crate::boxed;
 use crate::broker::Broker;
 use crate::cpu_pool::Effort;
+use crate::error::overloaded;
 use crate::forward::{LogEnd, LogRange, PeerRequest, RemoteReplica};
 pub use crate::forward::{OutOfRange, ReadStart, Tail};
-use crate::limits::{
-    FRESHNESS_TIMEOUT, RECORD_OVERHEAD_BYTES, STREAM_PIECE_BYTES_MAX, STREAM_PIECE_BYTES_SMALL,
-    UNPACKED_BYTES_MAX,
-};
+use crate::limits::{FRESHNESS_TIMEOUT, READ_MEMORY_TIMEOUT, RECORD_OVERHEAD_BYTES, UNPACKED_BYTES_MAX};
 use crate::memory_budget::{ClientBudget, MemoryPermit};
 use crate::route::{Route, Router};
 use crate::topics::TopicPartition;
@@ -133,8 +133,6 @@ pub struct Reader {
     fetched: VecDeque<StoredBatch>,
     /// Records that are being returned: those of the first of these batches, or a part of them.
     unpacked: Option<UnpackedBatch>,
-    /// The size of the last piece, in bytes.
-    piece_bytes: usize,
 }
 
 #[derive(Debug)]
@@ -187,18 +185,17 @@ impl Source {
         from: Offset,
         until: Option<Offset>,
         bytes_max: usize,
-    ) -> Result<Vec<StoredBatch>, ApiError> {
+    ) -> Result<BoundedRead, ApiError> {
         match self {
             Self::Local { replica, .. } if from > replica.progress().high_watermark => {
                 // A damaged replica that has left its group gets no more records: the reader would wait forever.
                 match replica.damage().filter(|_| !replica.participates()) {
                     Some(damage) => Err(target.read_error(ReadError::Damaged(damage))),
-                    None => Ok(Vec::new()),
+                    None => Ok(BoundedRead::EMPTY),
                 }
             }
             Self::Local { replica, .. } => {
-                let read = replica.read(from, until, bytes_max).await;
-                Ok(read.map_err(|error| target.read_error(error))?.batches)
+                replica.read_within(from, until, bytes_max).await.map_err(|error| target.read_error(error))
             }
             // The other node compares `from` with its high watermark, which may be newer than the one that is known
             // here.
@@ -268,16 +265,15 @@ impl Broker {
             ended: false,
             fetched: VecDeque::new(),
             unpacked: None,
-            piece_bytes: 0,
         })
     }
 
     /// Reads one piece of about 1 MiB, or of 64 KiB while slow clients use up much of the memory. At the tail it waits
-    /// at most `max_wait` for new records. [`Piece::memory`] is `None` if the piece has at most 64 KiB, or if `budget` has
-    /// too little free memory for it.
+    /// at most `max_wait` for new records. [`Piece::memory`] is `None` if the piece has at most 64 KiB.
     ///
     /// # Errors
-    /// As [`Broker::open_reader`]; if the records cannot be read.
+    /// As [`Broker::open_reader`]; if the records cannot be read; `OVERLOADED` if `budget` has no memory for a large
+    /// batch.
     pub async fn fetch(
         self: &Arc<Self>,
         ctx: &RequestContext,
@@ -403,39 +399,45 @@ impl Reader {
         self.ended || self.until.is_some_and(|until| self.next >= until)
     }
 
-    /// Reads the next piece of about `bytes_max`, or one record or batch if that is larger. The piece is empty if the
-    /// log has no more records, or the read has reached a bound.
+    /// Reads the next piece of at most `bytes_max`, as far as `memory` has room, or one larger record or batch if
+    /// `memory` admits it. The piece is empty if it does not, if the log has no more records, or if the read has reached
+    /// a bound.
     ///
     /// # Errors
     /// If the records cannot be read.
-    pub async fn read(&mut self, bytes_max: usize) -> Result<Piece, ApiError> {
+    pub async fn read(&mut self, bytes_max: usize, memory: &mut ReadMemory) -> Result<Piece, ApiError> {
         let (mut records, mut batches) = (Vec::new(), Vec::new());
-        self.piece_bytes = 0;
+        let bytes_max = bytes_max.min(memory.bytes_left());
+        memory.begin();
         if !self.has_ended() {
             match self.as_batches {
-                true => batches = self.take_batches(bytes_max).await?,
-                false => records = self.take_records(bytes_max).await?,
+                true => batches = self.take_batches(bytes_max, memory).await?,
+                false => records = self.take_records(bytes_max, memory).await?,
             }
+        }
+        if memory.is_lacking() {
+            // Many reads can wait for memory, and must not keep their batches meanwhile.
+            self.fetched.clear();
+            self.unpacked = None;
         }
         // The policy may have changed during the read.
         self.permission.check().await?;
         Ok(Piece { records, batches, ..self.empty_piece() })
     }
 
-    /// Reads a piece for a single response. It has no memory if it is small, or if there is not enough.
+    /// Reads a piece for a single response.
     async fn read_single(&mut self, budget: &ClientBudget) -> Result<Piece, ApiError> {
-        let (bytes_max, reserved) = reserve_piece(budget);
-        let piece = self.read(bytes_max).await?;
-        self.count_consumed(&piece);
-        Ok(Piece { memory: keep_memory(budget, reserved, self.piece_bytes), ..piece })
-    }
-
-    /// Continues at another offset, which may have been read before. Records that were returned still count towards the
-    /// limits of the read.
-    pub fn seek(&mut self, offset: Offset) {
-        self.next = offset;
-        self.fetched.clear();
-        self.unpacked = None;
+        let mut memory = ReadMemory::for_piece(budget);
+        loop {
+            let piece = self.read(usize::MAX, &mut memory).await?;
+            if !memory.is_lacking() {
+                self.count_consumed(&piece);
+                return Ok(Piece { memory: memory.into_permit(), ..piece });
+            }
+            let no_memory =
+                |_| overloaded("unread-responses", "too many records are unread: read them first");
+            timeout(READ_MEMORY_TIMEOUT, memory.wait()).await.map_err(no_memory)?;
+        }
     }
 
     /// Returns once there is more to read, or the read has ended because no later record can be within its bounds. May
@@ -481,8 +483,12 @@ impl Reader {
         }
     }
 
-    async fn take_batches(&mut self, bytes_max: usize) -> Result<Vec<StoredBatch>, ApiError> {
-        let mut batches = self.read_source(bytes_max).await?;
+    async fn take_batches(
+        &mut self,
+        bytes_max: usize,
+        memory: &mut ReadMemory,
+    ) -> Result<Vec<StoredBatch>, ApiError> {
+        let mut batches = self.read_source(bytes_max, memory).await?;
         let mut taken = 0;
         for stored in &batches {
             if self.is_too_late(stored.append_time) || !self.limit.spend(stored.batch.size_bytes()) {
@@ -491,7 +497,7 @@ impl Reader {
             }
             taken += 1;
             self.next = stored.batch.last_offset().next();
-            self.piece_bytes += stored.batch.size_bytes();
+            memory.count(stored.batch.size_bytes());
         }
         batches.truncate(taken);
         if let Some(until) = self.until {
@@ -500,9 +506,13 @@ impl Reader {
         Ok(batches)
     }
 
-    async fn take_records(&mut self, bytes_max: usize) -> Result<Vec<FetchedRecord>, ApiError> {
+    async fn take_records(
+        &mut self,
+        bytes_max: usize,
+        memory: &mut ReadMemory,
+    ) -> Result<Vec<FetchedRecord>, ApiError> {
         let mut taken = Vec::new();
-        match self.take_records_into(&mut taken, bytes_max).await {
+        match self.take_records_into(&mut taken, bytes_max, memory).await {
             Err(error) if taken.is_empty() => Err(error),
             // The records before the damage are returned, and the next read returns the error.
             _ => Ok(taken),
@@ -514,10 +524,12 @@ impl Reader {
         &mut self,
         taken: &mut Vec<FetchedRecord>,
         bytes_max: usize,
+        memory: &mut ReadMemory,
     ) -> Result<(), ApiError> {
-        while self.piece_bytes < bytes_max && !self.has_ended() {
+        let mut piece_bytes = 0;
+        while piece_bytes < bytes_max && !self.has_ended() {
             let Some(unpacked) = &mut self.unpacked else {
-                if self.unpack_next_batch(bytes_max).await? {
+                if self.unpack_next_batch(bytes_max, memory).await? {
                     continue;
                 }
                 return Ok(());
@@ -534,7 +546,7 @@ impl Reader {
                 }
             };
             let cost = payload + (1 + headers) * RECORD_OVERHEAD_BYTES;
-            if self.piece_bytes + cost > bytes_max && !taken.is_empty() {
+            if piece_bytes + cost > bytes_max && !(taken.is_empty() && memory.admit(cost)) {
                 return Ok(());
             }
             if !self.limit.spend(payload) {
@@ -543,21 +555,26 @@ impl Reader {
             }
             let record = unpacked.records.next().and_then(Result::ok).expect("the record was peeked");
             taken.push(FetchedRecord { record, append_time: unpacked.append_time });
-            self.piece_bytes += cost;
+            piece_bytes += cost;
+            memory.count(cost);
             self.next = offset.next();
         }
         Ok(())
     }
 
-    /// Unpacks the next batch, or the next part of a large one. Returns false if there is none, or it is too late for
-    /// this read.
-    async fn unpack_next_batch(&mut self, bytes_max: usize) -> Result<bool, ApiError> {
+    /// Unpacks the next batch, or the next part of a large one. Returns false if there is none, if it is too late for
+    /// this read, or if there is no memory for it.
+    async fn unpack_next_batch(
+        &mut self,
+        bytes_max: usize,
+        memory: &mut ReadMemory,
+    ) -> Result<bool, ApiError> {
         // Each batch is kept until its last record is returned: a read after an error must not skip the rest.
         while self.fetched.front().is_some_and(|stored| stored.batch.last_offset() < self.next) {
             self.fetched.pop_front();
         }
         if self.fetched.is_empty() {
-            self.fetched = self.read_source(bytes_max).await?.into();
+            self.fetched = self.read_source(bytes_max, memory).await?.into();
         }
         let Some(StoredBatch { batch, append_time, .. }) = self.fetched.front().cloned() else {
             return Ok(false);
@@ -568,15 +585,32 @@ impl Reader {
         }
         let (effort, next) = (Effort::to_unpack(&batch, self.next), self.next);
         let records = self.broker.cpu_pool.run(&self.ctx, effort, move || unpack(&batch, next)).await;
-        let records = records.map_err(|error| self.unreadable(&error))?;
+        let (records, bytes) = records.map_err(|error| self.unreadable(&error))?;
+        // The size is only known now. Until here, the limit of the pool has applied.
+        if !memory.keep(bytes) {
+            return Ok(false);
+        }
         self.unpacked = Some(UnpackedBatch { records: records.peekable(), append_time });
         Ok(true)
     }
 
-    async fn read_source(&mut self, bytes_max: usize) -> Result<Vec<StoredBatch>, ApiError> {
+    /// Reads batches of at most `bytes_max`, or a larger one if `memory` admits it.
+    async fn read_source(
+        &mut self,
+        bytes_max: usize,
+        memory: &mut ReadMemory,
+    ) -> Result<Vec<StoredBatch>, ApiError> {
         let left = self.limit.left.map_or(usize::MAX, |left| usize::try_from(left).unwrap_or(usize::MAX));
-        let bytes_max = bytes_max.min(left).max(1);
-        self.source.read(&self.target, self.next, self.until, bytes_max).await
+        let mut bytes_max = bytes_max.min(left);
+        loop {
+            match self.source.read(&self.target, self.next, self.until, bytes_max).await? {
+                BoundedRead::Batches(batches) => return Ok(batches),
+                BoundedRead::TooLarge { bytes, .. } if bytes > bytes_max && memory.admit(bytes) => {
+                    bytes_max = bytes
+                }
+                BoundedRead::TooLarge { .. } => return Ok(Vec::new()),
+            }
+        }
     }
 
     fn is_too_late(&self, append_time: Timestamp) -> bool {
@@ -591,44 +625,16 @@ impl Reader {
     }
 }
 
-/// The maximum size of the next piece for a client, in bytes, and the memory for a large one. Large pieces are faster,
-/// but with thousands of slow clients they would take gigabytes. The memory is reserved before the read, because hundreds
-/// of reads can wait for the disk.
-#[inline]
-fn reserve_piece(budget: &ClientBudget) -> (usize, Option<MemoryPermit>) {
-    match budget.has_spare().then(|| budget.try_reserve(STREAM_PIECE_BYTES_MAX)).flatten() {
-        Some(memory) => (STREAM_PIECE_BYTES_MAX, Some(memory)),
-        None => (STREAM_PIECE_BYTES_SMALL, None),
-    }
-}
-
-/// The memory that a piece of this size keeps; `None` if it is small, or if there is not enough.
-#[inline]
-fn keep_memory(budget: &ClientBudget, reserved: Option<MemoryPermit>, bytes: usize) -> Option<MemoryPermit> {
-    if bytes <= STREAM_PIECE_BYTES_SMALL {
-        return None;
-    }
-    match reserved {
-        Some(mut memory) if bytes <= STREAM_PIECE_BYTES_MAX => {
-            memory.shrink(bytes);
-            Some(memory)
-        }
-        // A single batch or record can be larger.
-        reserved => {
-            drop(reserved);
-            budget.try_reserve(bytes)
-        }
-    }
-}
-
 /// Unpacks the records of a batch from the offset `next` on, or only a part of them if they need more memory than
-/// [`UNPACKED_BYTES_MAX`]. Those of an uncompressed batch need none.
-fn unpack(batch: &Batch, next: Offset) -> Result<OwnedRecords, BatchError> {
+/// [`UNPACKED_BYTES_MAX`]. Also returns the memory of a compressed batch with its records, in bytes. Those of an
+/// uncompressed batch need no more than the read has reserved.
+fn unpack(batch: &Batch, next: Offset) -> Result<(OwnedRecords, usize), BatchError> {
     let records = batch.records(&Limits::default())?;
-    if batch.compression() == Compression::None || records.size_bytes() <= UNPACKED_BYTES_MAX {
-        return Ok(records.into_owned_from(next));
-    }
-    Ok(records.copy_part(next, UNPACKED_BYTES_MAX))
+    Ok(match records.size_bytes() {
+        _ if batch.compression() == Compression::None => (records.into_owned_from(next), 0),
+        bytes @ ..=UNPACKED_BYTES_MAX => (records.into_owned_from(next), batch.size_bytes() + bytes),
+        _ => (records.copy_part(next, UNPACKED_BYTES_MAX), batch.size_bytes() + UNPACKED_BYTES_MAX),
+    })
 }
 
 /// The size of a record's key, value and headers.
@@ -655,11 +661,87 @@ mod tests {
 
     use super::*;
     use crate::access::Principal;
-    use crate::limits::INLINE_BYTES_MAX;
+    use crate::limits::{CONSUME_BUDGET_BYTES, INLINE_BYTES_MAX, STREAM_PIECE_BYTES_MAX};
+    use crate::memory_budget::MemoryBudget;
     use crate::test_cluster::{TestCluster, anyone, produce, subject, until, within};
 
     fn read_from(offset: u64) -> FetchRequest {
         FetchRequest::from_offset(Offset::new(offset), OutOfRange::Refuse)
+    }
+
+    fn client_of(budget: &MemoryBudget) -> ClientBudget {
+        budget.client(&Principal::Anonymous, Ipv4Addr::LOCALHOST.into())
+    }
+
+    async fn read_piece(reader: &mut Reader) -> Result<Piece, ApiError> {
+        within(reader.read_single(&client_of(&MemoryBudget::new(CONSUME_BUDGET_BYTES)))).await
+    }
+
+    #[tokio::test]
+    async fn large_batch_is_not_read_before_it_has_memory() {
+        const VALUE_BYTES: usize = 1_000_000;
+        let cluster = TestCluster::start(1).await;
+        cluster.create_topic("events", 1).await;
+        let (broker, ctx) = (cluster.any(), anyone());
+        let target = broker.topics.get("events").await.unwrap().partition(0).unwrap();
+        let mut batch = BatchBuilder::new(Compression::None);
+        batch.push(Timestamp::new(0), None, Some(&vec![0; VALUE_BYTES]), &[]).unwrap();
+        let batch = batch.build().unwrap();
+        within(broker.produce(&ctx, &target, Produce { batch, ..produce(b"", Acks::Quorum) })).await.unwrap();
+        let (target, replica) = broker.topics.open_replicas().remove(0);
+        let disk = &cluster.disks[&broker.view.this()];
+        until("the batch is no longer cached", async || {
+            cluster.storages[&broker.view.this()].tick();
+            let before = disk.read_bytes();
+            append_time(&replica, Offset::default()).await.unwrap();
+            (disk.read_bytes() > before).then_some(())
+        })
+        .await;
+        for as_batches in [true, false] {
+            let budget = MemoryBudget::new(4 * VALUE_BYTES);
+            let unread = client_of(&budget).try_reserve(budget.limit_bytes()).unwrap();
+            let before = disk.read_bytes();
+            let mut request = FetchRequest { as_batches, ..read_from(0) };
+            request.start.at = Start::Time(Timestamp::new(0));
+            within(broker.tail(&ctx, &target, Consistency::Committed)).await.unwrap();
+            let mut reader = within(broker.open_reader(&ctx, &target, &request)).await.unwrap();
+            let mut memory = ReadMemory::new(client_of(&budget), STREAM_PIECE_BYTES_MAX);
+            assert!(within(reader.read(usize::MAX, &mut memory)).await.unwrap().is_empty());
+            assert!(memory.is_lacking());
+            assert!(disk.read_bytes() - before < VALUE_BYTES as u64 / 2, "only headers were read");
+            drop(unread);
+            within(memory.wait()).await;
+            assert!(!within(reader.read(usize::MAX, &mut memory)).await.unwrap().is_empty());
+            let _unsent = memory.into_permit();
+            assert!(budget.used_bytes() > VALUE_BYTES);
+        }
+    }
+
+    #[tokio::test]
+    async fn decompressed_records_need_memory() {
+        const VALUE_BYTES: usize = RATIO_EXEMPT_BYTES / 2;
+        let cluster = TestCluster::start(1).await;
+        cluster.create_topic("events", 1).await;
+        let (broker, ctx) = (cluster.any(), anyone());
+        let target = broker.topics.get("events").await.unwrap().partition(0).unwrap();
+        let mut batch = BatchBuilder::new(Compression::Zstd);
+        for value in [b"small".as_slice(), &vec![0; VALUE_BYTES]] {
+            batch.push(Timestamp::new(0), None, Some(value), &[]).unwrap();
+        }
+        let batch = batch.build().unwrap();
+        assert!(batch.size_bytes() < 1_000);
+        within(broker.produce(&ctx, &target, Produce { batch, ..produce(b"", Acks::Quorum) })).await.unwrap();
+        let budget = MemoryBudget::new(CONSUME_BUDGET_BYTES);
+        let client = client_of(&budget);
+        let first = FetchRequest { records_max: Some(1), ..read_from(0) };
+        let piece = within(broker.fetch(&ctx, &target, &first, Duration::ZERO, &client)).await.unwrap();
+        assert!(budget.used_bytes() > VALUE_BYTES, "the small record keeps its batch in memory");
+        drop(piece);
+        let _unread = client.try_reserve(CONSUME_BUDGET_BYTES).unwrap();
+        let mut reader = within(broker.open_reader(&ctx, &target, &first)).await.unwrap();
+        pause();
+        assert_eq!(reader.read_single(&client).await.unwrap_err().reason, Reason::Overloaded);
+        assert!(reader.fetched.is_empty() && reader.unpacked.is_none());
     }
 
     #[tokio::test]
@@ -674,10 +756,10 @@ mod tests {
             within(broker.produce(&ctx, &target, produce(value, Acks::Quorum))).await.unwrap();
         }
         let mut reader = within(broker.open_reader(&ctx, &target, &read_from(0))).await.unwrap();
-        let piece = within(reader.read(STREAM_PIECE_BYTES_MAX)).await.unwrap();
+        let piece = read_piece(&mut reader).await.unwrap();
         assert_eq!((piece.records.len(), piece.next_offset), (1, Offset::new(1)));
         for _ in 0..2 {
-            let error = within(reader.read(STREAM_PIECE_BYTES_MAX)).await.unwrap_err();
+            let error = read_piece(&mut reader).await.unwrap_err();
             assert!(error.message.contains("at offset 1"), "{error}");
         }
     }
@@ -705,14 +787,14 @@ mod tests {
         let mut reader = within(broker.open_reader(&ctx, &target, &read_from(0))).await.unwrap();
         let mut offsets = Vec::new();
         while offsets.len() < RECORDS as usize {
-            let piece = within(reader.read(STREAM_PIECE_BYTES_MAX)).await.unwrap();
+            let piece = read_piece(&mut reader).await.unwrap();
             assert!(!piece.records.is_empty());
             offsets.extend(piece.records.iter().map(|fetched| fetched.record.offset.get()));
             let left = reader.unpacked.iter().flat_map(|unpacked| unpacked.records.clone()).count();
             assert!(left * VALUE_BYTES <= UNPACKED_BYTES_MAX, "{left} records are in memory");
         }
         assert!(offsets.into_iter().eq(0..u64::from(RECORDS)));
-        assert!(within(reader.read(STREAM_PIECE_BYTES_MAX)).await.unwrap().records.is_empty());
+        assert!(read_piece(&mut reader).await.unwrap().records.is_empty());
     }
 
     #[test]
@@ -724,7 +806,7 @@ mod tests {
         let batch = batch.build().unwrap();
         let effort = |first| Effort::to_unpack(&batch, Offset::new(first));
         assert_eq!((effort(0), effort(1)), (Effort::Plain(0), Effort::Plain(batch.size_bytes())));
-        let mut records = unpack(&batch, Offset::new(1)).unwrap();
+        let (mut records, _) = unpack(&batch, Offset::new(1)).unwrap();
         assert_eq!(records.next().unwrap().unwrap().offset, Offset::new(1));
     }
 
@@ -765,7 +847,7 @@ mod tests {
         within(broker.produce(&ctx, &target, Produce { batch, ..produce(b"", Acks::Quorum) })).await.unwrap();
         let mut reader = within(broker.open_reader(&ctx, &target, &read_from(0))).await.unwrap();
         for next in 1..=3 {
-            let piece = within(reader.read(STREAM_PIECE_BYTES_MAX)).await.unwrap();
+            let piece = read_piece(&mut reader).await.unwrap();
             assert_eq!((piece.records.len(), piece.next_offset), (1, Offset::new(next)));
         }
     }
@@ -777,7 +859,7 @@ mod tests {
         let (broker, ctx) = (cluster.any(), subject("reader", "p, reader, events, consume\n"));
         let target = broker.topics.get("events").await.unwrap().partition(0).unwrap();
         let mut reader = within(broker.open_reader(&ctx, &target, &read_from(0))).await.unwrap();
-        assert!(within(reader.read(STREAM_PIECE_BYTES_MAX)).await.unwrap().records.is_empty());
+        assert!(read_piece(&mut reader).await.unwrap().records.is_empty());
         let mut waiting = Box::pin(reader.wait());
         assert!(waiting.as_mut().now_or_never().is_none(), "it waits for records");
 
@@ -788,7 +870,7 @@ mod tests {
         drop(waiting);
         // A stream with records to read does not wait.
         within(broker.produce(&anyone(), &target, produce(b"value", Acks::Quorum))).await.unwrap();
-        let denied = within(reader.read(STREAM_PIECE_BYTES_MAX)).await.unwrap_err();
+        let denied = read_piece(&mut reader).await.unwrap_err();
         assert_eq!(denied.reason, Reason::PermissionDenied);
     }
 

@@ -17,7 +17,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 use varve_net::{Payload, PeerAnswer, PeerClient, PeerLane, PeerUnreachable};
 use varve_replica::{Acks, Consistency, Partition, Produce, Produced, Progress, Start};
-use varve_storage::{LogId, StoredBatch};
+use varve_storage::{BoundedRead, LogId, StoredBatch};
 use varve_telemetry::TraceContext;
 use varve_types::{ApiError, Batch, Index, NodeId, Offset, PartitionId, Reason, Term, Timestamp};
 
@@ -49,7 +49,8 @@ pub(crate) enum PeerRequest {
     },
     /// Find the offset at which a read begins. The answer is [`BeginReadAnswer`].
     BeginRead { partition: PartitionId, start: ReadStart },
-    /// Read batches from an offset, after a wait for new ones of at most `wait_ms`. The answer is [`FetchAnswer`].
+    /// Read batches of at most `bytes_max` from an offset, after a wait for new ones of at most `wait_ms`. The answer is
+    /// [`FetchAnswer`].
     Fetch { partition: PartitionId, from: Offset, until: Option<Offset>, bytes_max: usize, wait_ms: u64 },
     /// Describe the end of the log on its leader. The answer is a [`LogEnd`], or `None` if the receiver does not lead.
     LogEnd { partition: PartitionId },
@@ -125,6 +126,8 @@ pub(crate) struct BeginReadAnswer {
 pub(crate) struct FetchAnswer {
     pub(crate) range: LogRange,
     pub(crate) batches: Vec<BatchHead>,
+    /// The size and append time of the first batch, if it alone exceeds `bytes_max`.
+    pub(crate) too_large: Option<(usize, Timestamp)>,
 }
 
 /// A batch in the body of an answer.
@@ -234,7 +237,7 @@ struct PollKey {
     until: Option<Offset>,
 }
 
-type Polled = Result<(LogRange, Vec<StoredBatch>), ApiError>;
+type Polled = Result<(LogRange, BoundedRead), ApiError>;
 
 /// Removes a request from `polls` once it has ended.
 struct PollGuard {
@@ -463,8 +466,8 @@ pub(crate) struct RemoteReplica {
     /// A request that waits for records from an offset on. It is kept when its caller stops waiting, so that there is
     /// never more than one.
     poll: Option<(Offset, Shared<BoxFuture<'static, Polled>>)>,
-    /// The batches that such a request has returned, and the offset that it has waited for.
-    received: Option<(Offset, Vec<StoredBatch>)>,
+    /// What such a request has returned, and the offset that it has waited for.
+    received: Option<(Offset, BoundedRead)>,
 }
 
 impl RemoteReplica {
@@ -478,23 +481,23 @@ impl RemoteReplica {
         self.range.subscribe()
     }
 
-    /// As [`varve_replica::Partition::read`].
+    /// As [`varve_replica::Partition::read_within`].
     pub(crate) async fn read(
         &mut self,
         from: Offset,
         until: Option<Offset>,
         bytes_max: usize,
-    ) -> Result<Vec<StoredBatch>, ApiError> {
-        if let Some((received_from, batches)) = self.received.take()
+    ) -> Result<BoundedRead, ApiError> {
+        if let Some((received_from, BoundedRead::Batches(batches))) = self.received.take()
             && received_from == from
         {
-            return Ok(batches);
+            return Ok(BoundedRead::Batches(batches));
         }
         let request = fetch_request(self.partition, from, until, bytes_max, Duration::ZERO);
         let (head, body) = self.forwarder.read(self.node, &request, FETCH_TIMEOUT).await?;
-        let (range, batches) = decode_batches(self.node, head, body)?;
+        let (range, read) = decode_batches(self.node, head, body)?;
         self.range.send_replace(range);
-        Ok(batches)
+        Ok(read)
     }
 
     /// Returns once there is a record at `next`. May be cancelled and called again.
@@ -513,10 +516,10 @@ impl RemoteReplica {
             self.poll = Some((next, poll.clone()));
             let polled = poll.await;
             self.poll = None;
-            let (range, batches) = polled?;
+            let (range, read) = polled?;
             self.range.send_replace(range);
-            if !batches.is_empty() {
-                self.received = Some((next, batches));
+            if read != BoundedRead::EMPTY {
+                self.received = Some((next, read));
             }
         }
     }
@@ -535,13 +538,16 @@ fn fetch_request(
 
 /// Decodes the batches of an answer to [`PeerRequest::Fetch`].
 fn decode_batches(node: NodeId, head: FetchAnswer, mut body: Bytes) -> Polled {
+    if let Some((bytes, append_time)) = head.too_large {
+        return Ok((head.range, BoundedRead::TooLarge { bytes, append_time }));
+    }
     let batch = |head: BatchHead| {
         let bytes = (head.bytes <= body.len()).then(|| body.split_to(head.bytes))?;
         let (log_id, append_time) = (LogId { term: head.term, index: head.index }, head.append_time);
         Some(StoredBatch { log_id, append_time, batch: Batch::from_trusted(bytes).ok()? })
     };
     let batches: Option<Vec<StoredBatch>> = head.batches.into_iter().map(batch).collect();
-    Ok((head.range, batches.ok_or_else(|| malformed(node))?))
+    Ok((head.range, BoundedRead::Batches(batches.ok_or_else(|| malformed(node))?)))
 }
 
 fn decode_answer<T: DeserializeOwned>(node: NodeId, answer: Bytes) -> Result<(T, Bytes), ApiError> {
@@ -609,7 +615,7 @@ mod tests {
                 let (log_id, append_time) = (LogId::default(), Timestamp::new(0));
                 let stored = StoredBatch { log_id, append_time, batch: batch.build().unwrap() };
                 let range = LogRange { log_start_offset: Offset::new(0), high_watermark: Offset::new(1) };
-                let head = FetchAnswer { range, batches: vec![BatchHead::of(&stored)] };
+                let head = FetchAnswer { range, batches: vec![BatchHead::of(&stored)], too_large: None };
                 Payload::new(vec![encode_head(&Ok::<_, ()>(head)).into(), stored.batch.into_bytes()])
             }
             .boxed()
@@ -689,7 +695,8 @@ mod tests {
             };
             async move {
                 replica.wait_for(Offset::new(0), None).await.unwrap();
-                assert_eq!(replica.read(Offset::new(0), None, 1).await.unwrap().len(), 1);
+                let read = replica.read(Offset::new(0), None, STREAM_PIECE_BYTES_SMALL).await.unwrap();
+                assert!(matches!(read, BoundedRead::Batches(batches) if batches.len() == 1));
                 assert_eq!(replica.range().high_watermark, Offset::new(1));
             }
         };

@@ -44,7 +44,10 @@ pub(crate) const CLIENT_CPU_TASKS_MAX: usize = CPU_POOL_TASKS_MAX / 2;
 pub(crate) const STREAM_PIECE_BYTES_MAX: usize = 1024 * 1024;
 
 /// Bytes in one piece while much of the memory for pieces is in use. A piece of this size reserves none.
-pub(crate) const STREAM_PIECE_BYTES_SMALL: usize = 64 * 1024;
+pub const STREAM_PIECE_BYTES_SMALL: usize = 64 * 1024;
+
+/// Longest time that a single read waits for the memory of a large batch, before it is answered with `OVERLOADED`.
+pub(crate) const READ_MEMORY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Decompressed records of a batch that a reader keeps in memory, in bytes. A slow client can keep them there for long,
 /// so that a larger batch is decompressed again for each part.
@@ -65,7 +68,8 @@ pub(crate) const STREAM_PIECES_AHEAD_MAX: usize = 1;
 /// Memory for the records in responses to gRPC clients, in bytes. One client can use half of it.
 pub(crate) const CONSUME_BUDGET_BYTES: usize = 256 * 1024 * 1024;
 
-/// Bytes of large pieces that a node has read for other nodes, and that these have not received yet.
+/// Bytes of large pieces that a node has read for other nodes, and that these have not received yet. One node can use
+/// half of it.
 pub(crate) const PEER_FETCH_BUDGET_BYTES: usize = 64 * 1024 * 1024;
 
 /// Bytes that are counted for each record, and for each of its headers, in addition to their content, so that an answer

@@ -51,6 +51,8 @@ pub(crate) struct Clients {
 pub(crate) enum Client {
     Subject(Arc<str>),
     Address(IpAddr),
+    /// Another node, which reads for its clients.
+    Peer(u64),
 }
 
 /// The part of a [`MemoryBudget`] that one client may use. A clone is another handle.
@@ -170,10 +172,14 @@ impl MemoryBudget {
     #[must_use]
     #[inline]
     pub fn client(&self, principal: &Principal, addr: IpAddr) -> ClientBudget {
-        let client = match principal {
+        self.share_of(match principal {
             Principal::Subject(subject) => Client::Subject(Arc::clone(&subject.name)),
             Principal::Anonymous | Principal::Node { .. } => Client::Address(addr),
-        };
+        })
+    }
+
+    #[inline]
+    pub(crate) fn share_of(&self, client: Client) -> ClientBudget {
         let mut clients = self.0.clients.lock().unwrap_or_else(PoisonError::into_inner);
         let free = clients.free_of(client, self.0.share_bytes);
         ClientBudget { node: Arc::clone(&self.0), free, receive_limit: None }

@@ -7,22 +7,21 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use serde::Serialize;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 use varve_net::{PEER_PAYLOAD_BYTES_MAX, Payload, PeerHandler, PeerLane};
 use varve_replica::{Partition, Peers, Produce};
+use varve_storage::BoundedRead;
 use varve_telemetry::TraceContext;
 use varve_types::{ApiError, Batch, NodeId, Offset, PartitionId, Reason};
 
 use crate::broker::{Broker, Shutdown};
-use crate::fetch::{begin_read, log_end, tail};
+use crate::fetch::{ReadMemory, begin_read, log_end, tail};
 use crate::forward::{
     BatchHead, BeginReadAnswer, FetchAnswer, LogRange, PeerRequest, ReadStart, ReplicaReport, decode,
     encode_head,
 };
-use crate::limits::{
-    PEER_FETCH_BUDGET_BYTES, PEER_POLL_MAX, STREAM_PIECE_BYTES_MAX, STREAM_PIECE_BYTES_SMALL,
-};
+use crate::limits::{PEER_FETCH_BUDGET_BYTES, PEER_POLL_MAX, STREAM_PIECE_BYTES_MAX};
+use crate::memory_budget::{Client, ClientBudget, MemoryBudget, MemoryPermit};
 use crate::produce::{BatchSize, local_outcome};
 use crate::route::{RECOVERY_TIMEOUT, check_participation};
 use crate::topics::{Replica, TopicPartition};
@@ -33,37 +32,14 @@ pub struct PeerService {
     peers: Peers,
     broker: Arc<OnceLock<Arc<Broker>>>,
     /// The memory for batches that are read for other nodes and not yet sent.
-    fetch_budget: FetchBudget,
-}
-
-/// The memory for large pieces, which all reads for other nodes share. When it is in use, pieces are small.
-#[derive(Clone, Debug)]
-struct FetchBudget(Arc<Semaphore>);
-
-impl Default for FetchBudget {
-    fn default() -> Self {
-        Self(Arc::new(Semaphore::new(PEER_FETCH_BUDGET_BYTES / STREAM_PIECE_BYTES_MAX)))
-    }
-}
-
-impl FetchBudget {
-    /// The maximum size of a piece, which is at most `wanted`, and the permit that a large one needs until it is sent.
-    fn reserve(&self, wanted: usize) -> (usize, Option<OwnedSemaphorePermit>) {
-        if wanted <= STREAM_PIECE_BYTES_SMALL {
-            return (wanted, None);
-        }
-        match Arc::clone(&self.0).try_acquire_owned() {
-            Ok(large) => (wanted.min(STREAM_PIECE_BYTES_MAX), Some(large)),
-            Err(_) => (STREAM_PIECE_BYTES_SMALL, None),
-        }
-    }
+    fetch_budget: MemoryBudget,
 }
 
 impl PeerService {
     /// Serves only Raft, until [`PeerService::set_broker`] is called.
     #[must_use]
     pub fn new(peers: Peers) -> Self {
-        Self { peers, broker: Arc::default(), fetch_budget: FetchBudget::default() }
+        Self { peers, broker: Arc::default(), fetch_budget: MemoryBudget::new(PEER_FETCH_BUDGET_BYTES) }
     }
 
     /// Also serves the requests of clients from now on.
@@ -89,7 +65,7 @@ impl PeerHandler for PeerService {
                     let error = ApiError::new(Reason::Internal, "the request is malformed");
                     return std::future::ready(encode_error(error)).boxed();
                 };
-                let budget = self.fetch_budget.clone();
+                let budget = self.fetch_budget.share_of(Client::Peer(from));
                 async move {
                     limit_size(serve(&broker, request, body, &budget).await.unwrap_or_else(encode_error))
                 }
@@ -125,7 +101,7 @@ async fn serve(
     broker: &Broker,
     request: PeerRequest,
     body: Bytes,
-    budget: &FetchBudget,
+    budget: &ClientBudget,
 ) -> Result<Payload, ApiError> {
     Ok(match request {
         PeerRequest::Produce { partition, expected_offset, acks, trace } => {
@@ -254,23 +230,40 @@ async fn fetch(
     from: Offset,
     until: Option<Offset>,
     bytes_max: usize,
-    budget: &FetchBudget,
+    budget: &ClientBudget,
 ) -> Result<Payload, ApiError> {
     let range = LogRange::of(replica);
     if from >= range.high_watermark {
         // A damaged replica that has left its group gets no more records: the reader would wait for them forever.
         check_participation(broker, target, replica)?;
-        return Ok(encode_answer(FetchAnswer { range, batches: Vec::new() }));
+        return Ok(encode_answer(FetchAnswer { range, batches: Vec::new(), too_large: None }));
     }
-    let (bytes_max, permit) = budget.reserve(bytes_max.max(1));
-    let read = replica.read(from, until, bytes_max).await;
-    let read = read.map_err(|error| target.read_error(error))?;
-    let head = FetchAnswer {
-        range: LogRange { log_start_offset: read.log_start_offset, high_watermark: read.high_watermark },
-        batches: read.batches.iter().map(BatchHead::of).collect(),
+    let mut memory = ReadMemory::new(budget.clone(), bytes_max.min(STREAM_PIECE_BYTES_MAX));
+    let mut limit = memory.bytes_left();
+    let (batches, too_large) = loop {
+        match replica.read_within(from, until, limit).await.map_err(|error| target.read_error(error))? {
+            BoundedRead::Batches(batches) => break (batches, None),
+            // The other node has to reserve memory for it first.
+            BoundedRead::TooLarge { bytes, append_time } if bytes > bytes_max => {
+                break (Vec::new(), Some((bytes, append_time)));
+            }
+            BoundedRead::TooLarge { bytes, .. } => {
+                if !memory.admit(bytes) {
+                    // Nodes read their answers at once, or their connections are closed.
+                    memory.wait().await;
+                }
+                limit = bytes;
+            }
+        }
     };
-    let head = HeadWithPermit { bytes: encode_head(&Ok::<_, ()>(head)), _permit: permit };
-    let batches = read.batches.into_iter().map(|stored| stored.batch.into_bytes());
+    memory.count(batches.iter().map(|stored| stored.batch.size_bytes()).sum());
+    let head = FetchAnswer {
+        range: LogRange::of(replica),
+        batches: batches.iter().map(BatchHead::of).collect(),
+        too_large,
+    };
+    let head = HeadWithPermit { bytes: encode_head(&Ok::<_, ()>(head)), _permit: memory.into_permit() };
+    let batches = batches.into_iter().map(|stored| stored.batch.into_bytes());
     Ok(Payload::new([Bytes::from_owner(head)].into_iter().chain(batches).collect()))
 }
 
@@ -296,7 +289,7 @@ async fn wait_for_records(
 /// The head of an answer. It is dropped when the whole answer is sent, which releases the memory of its batches.
 struct HeadWithPermit {
     bytes: Vec<u8>,
-    _permit: Option<OwnedSemaphorePermit>,
+    _permit: Option<MemoryPermit>,
 }
 
 impl AsRef<[u8]> for HeadWithPermit {
@@ -314,11 +307,16 @@ mod tests {
     use varve_env::disk::FaultyDisk;
     use varve_replica::{Acks, Consistency, PartitionSettings};
     use varve_storage::{Storage, StorageConfig};
+    use varve_types::{BatchBuilder, Compression, Timestamp};
 
     use super::*;
     use crate::fetch::FetchRequest;
     use crate::forward::OutOfRange;
-    use crate::test_cluster::{TestCluster, produce, register, within};
+    use crate::test_cluster::{TestCluster, anyone, produce, register, within};
+
+    fn budget() -> ClientBudget {
+        MemoryBudget::new(PEER_FETCH_BUDGET_BYTES).share_of(Client::Peer(2))
+    }
 
     #[tokio::test]
     async fn damaged_replica_leaves_requests_to_the_other_replicas() {
@@ -332,8 +330,7 @@ mod tests {
         let opened = Partition::open_damaged(&env, &storage, partition, PartitionSettings::default()).await;
         let damaged = opened.unwrap();
         let read_end = async || {
-            let (from, budget) = (Offset::default(), FetchBudget::default());
-            fetch(broker, &target, &damaged, from, None, 1, &budget).await.unwrap_err().reason
+            fetch(broker, &target, &damaged, Offset::default(), None, 1, &budget()).await.unwrap_err().reason
         };
         let begin_later = async || {
             let start = FetchRequest::from_offset(Offset::new(5), OutOfRange::Refuse).start;
@@ -363,21 +360,33 @@ mod tests {
         let fetch =
             PeerRequest::Fetch { partition, from: Offset::default(), until: None, bytes_max: 1, wait_ms: 0 };
         for request in [PeerRequest::Tail { partition, consistency: Consistency::Committed }, fetch] {
-            let served = within(serve(cluster.any(), request, Bytes::new(), &FetchBudget::default())).await;
+            let served = within(serve(cluster.any(), request, Bytes::new(), &budget())).await;
             assert_eq!(served.err().map(|error| error.reason), Some(Reason::NoLeader));
         }
     }
 
-    #[test]
-    fn pieces_are_small_while_the_memory_for_large_ones_is_in_use() {
-        let budget = FetchBudget::default();
-        let large = || budget.reserve(usize::MAX);
-        let mut unsent: Vec<_> =
-            (0..PEER_FETCH_BUDGET_BYTES / STREAM_PIECE_BYTES_MAX).map(|_| large()).collect();
-        assert!(unsent.iter().all(|(bytes_max, _)| *bytes_max == STREAM_PIECE_BYTES_MAX));
-        assert_eq!(large().0, STREAM_PIECE_BYTES_SMALL);
-        unsent.pop();
-        assert_eq!(large().0, STREAM_PIECE_BYTES_MAX);
+    #[tokio::test]
+    async fn large_batch_needs_memory_on_both_nodes() {
+        let cluster = TestCluster::start(1).await;
+        cluster.create_topic("events", 1).await;
+        let broker = cluster.any();
+        let target = broker.topics.known("events").unwrap().partition(0).unwrap();
+        let mut batch = BatchBuilder::new(Compression::None);
+        batch.push(Timestamp::new(0), None, Some(&vec![0; 500_000]), &[]).unwrap();
+        let batch = batch.build().unwrap();
+        let bytes = batch.size_bytes();
+        within(broker.produce(&anyone(), &target, Produce { batch, ..produce(b"", Acks::Quorum) }))
+            .await
+            .unwrap();
+        let (target, replica) = broker.topics.open_replicas().remove(0);
+        let budget = budget();
+        let read = |bytes_max| fetch(broker, &target, &replica, Offset::default(), None, bytes_max, &budget);
+        assert!(within(read(bytes - 1)).await.unwrap().len_bytes() < 1_000, "the answer only has its size");
+        let unsent = budget.try_reserve(PEER_FETCH_BUDGET_BYTES).unwrap();
+        let mut waiting = Box::pin(read(bytes));
+        assert!(timeout(Duration::from_millis(50), &mut waiting).await.is_err());
+        drop(unsent);
+        assert!(within(waiting).await.unwrap().len_bytes() > bytes);
     }
 
     #[test]

@@ -19,7 +19,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use varve_env::Env;
-use varve_storage::{self as storage, Damage, Entry, LogId, PartitionLog, Storage, TimestampedOffset};
+use varve_storage::{
+    self as storage, BoundedRead, Damage, Entry, LogId, PartitionLog, Storage, TimestampedOffset,
+};
 use varve_types::{NodeId, Offset, PartitionId, Timestamp};
 
 /// Pause between attempts to reach a leader in [`Partition::recovered`].
@@ -230,17 +232,37 @@ impl Partition {
         &self,
         from: Offset,
         until: Option<Offset>,
-        max_bytes: usize,
+        mut max_bytes: usize,
     ) -> Result<ReadBatches, ReadError> {
-        let Progress { high_watermark, log_start_offset, leader, .. } = self.progress();
+        loop {
+            match self.read_within(from, until, max_bytes).await? {
+                BoundedRead::Batches(batches) => {
+                    let Progress { high_watermark, log_start_offset, .. } = self.progress();
+                    return Ok(ReadBatches { batches, high_watermark, log_start_offset });
+                }
+                BoundedRead::TooLarge { bytes, .. } => max_bytes = bytes,
+            }
+        }
+    }
+
+    /// Like [`Partition::read`], but never reads a batch of more than `max_bytes`. All reads for clients use this.
+    ///
+    /// # Errors
+    /// As for [`Partition::read`].
+    pub async fn read_within(
+        &self,
+        from: Offset,
+        until: Option<Offset>,
+        max_bytes: usize,
+    ) -> Result<BoundedRead, ReadError> {
+        let Progress { high_watermark, leader, .. } = self.progress();
         // A damaged replica that has left its group knows no leader.
         if from >= high_watermark && leader.is_none() {
             self.check_undamaged(from).await?;
         }
         self.check_range(from)?;
         let until = until.map_or(high_watermark, |until| until.min(high_watermark));
-        let batches = if from >= until { Vec::new() } else { self.read_log(from, until, max_bytes).await? };
-        Ok(ReadBatches { batches, high_watermark, log_start_offset })
+        if from >= until { Ok(BoundedRead::EMPTY) } else { self.read_log(from, until, max_bytes).await }
     }
 
     /// Returns the high watermark, after making it as fresh as `consistency` requires.
@@ -550,7 +572,9 @@ impl Partition {
     /// wait forever.
     async fn check_undamaged(&self, from: Offset) -> Result<(), ReadError> {
         // Reads beyond the high watermark, to find damage that is not known yet.
-        self.read_log(from, Offset::MAX, 1).await?;
+        let log = self.log().clone();
+        let read = self.shared.env.blocking.run(move || log.read(from, Offset::MAX, 1).map(drop)).await;
+        read.map_err(|error| self.read_error(from, error))?;
         match self.log().damage().filter(|_| !self.participates()) {
             Some(damage) => Err(ReadError::Damaged(damage)),
             None => Ok(()),
@@ -562,13 +586,13 @@ impl Partition {
         from: Offset,
         until: Offset,
         max_bytes: usize,
-    ) -> Result<Vec<storage::StoredBatch>, ReadError> {
+    ) -> Result<BoundedRead, ReadError> {
         let log = self.log();
         if let Some(batches) = log.try_read_cached(from, until, max_bytes) {
-            return Ok(batches);
+            return Ok(BoundedRead::of(batches, max_bytes));
         }
         let log = log.clone();
-        let read = self.shared.env.blocking.run(move || log.read(from, until, max_bytes)).await;
+        let read = self.shared.env.blocking.run(move || log.read_within(from, until, max_bytes)).await;
         read.map_err(|error| self.read_error(from, error))
     }
 

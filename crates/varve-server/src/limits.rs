@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use varve_api::limits::{CONSUME_BYTES_MAX, MESSAGE_BYTES_MAX};
-use varve_broker::limits::{LARGE_REQUESTS_PERCENT_MAX, PRODUCE_BYTES_IN_FLIGHT_MAX};
+use varve_broker::limits::{
+    LARGE_REQUESTS_PERCENT_MAX, PRODUCE_BYTES_IN_FLIGHT_MAX, STREAM_PIECE_BYTES_SMALL,
+};
 use varve_types::BATCH_BYTES_MAX;
 
 pub use varve_api::limits::GROUP_REQUEST_BYTES_MAX;
@@ -73,7 +75,7 @@ pub const KAFKA_FETCH_ANSWER_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// The same limit while [`KAFKA_FETCH_BYTES_MAX`] leaves no memory for a larger answer. Everything else in an
 /// answer needs no memory up to this size either.
-pub const KAFKA_FETCH_ANSWER_BYTES_SMALL: usize = 64 * 1024;
+pub const KAFKA_FETCH_ANSWER_BYTES_SMALL: usize = STREAM_PIECE_BYTES_SMALL;
 
 /// Memory for the records in the answers to all Kafka clients that are being prepared or sent, in bytes. One client can
 /// use half of it.

@@ -50,7 +50,8 @@ pub use config::{
 pub use entry::{Entry, EntryKind, LogId};
 pub use error::{AppendError, Damage, FileError, OpenError, ReadError, StopReason, TruncateError};
 pub use log::{
-    AppendDone, Appended, PartitionLog, SegmentInfo, StoredBatch, TimestampedOffset, TruncateDone,
+    AppendDone, Appended, BoundedRead, PartitionLog, SegmentInfo, StoredBatch, TimestampedOffset,
+    TruncateDone,
 };
 pub use producers::{ProducerCheck, ProducerTable};
 pub use read_only::ReadOnlyStorage;

@@ -54,6 +54,11 @@ impl<'a> Window<'a> {
         Ok(self.buffer.slice((position - self.start) as usize..))
     }
 
+    /// The bytes in memory.
+    pub(crate) fn len_bytes(&self) -> usize {
+        self.buffer.len()
+    }
+
     fn holds(&self, position: u64, len: usize) -> bool {
         position >= self.start && position + len as u64 <= self.start + self.buffer.len() as u64
     }

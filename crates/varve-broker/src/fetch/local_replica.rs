@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 use varve_replica::{Consistency, Partition, Peers, Progress, ReadError, Start};
-use varve_storage::TimestampedOffset;
+use varve_storage::{BoundedRead, TimestampedOffset};
 use varve_types::{ApiError, Offset, Timestamp};
 
 use crate::access::RequestContext;
@@ -137,8 +137,11 @@ pub(crate) async fn tail(
 
 /// When the record at an offset was appended; `None` if it cannot be read.
 pub(crate) async fn append_time(replica: &Partition, offset: Offset) -> Option<Timestamp> {
-    let read = replica.read(offset, None, 1).await.ok()?;
-    read.batches.first().map(|stored| stored.append_time)
+    // Every batch is too large, so that only its header is read.
+    match replica.read_within(offset, None, 0).await.ok()? {
+        BoundedRead::TooLarge { append_time, .. } => Some(append_time),
+        BoundedRead::Batches(_) => None,
+    }
 }
 
 #[cfg(test)]

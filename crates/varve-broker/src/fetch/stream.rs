@@ -8,10 +8,10 @@ use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::sleep;
 use varve_types::ApiError;
 
-use super::{Piece, Reader, Source, keep_memory, reserve_piece};
+use super::{Piece, ReadMemory, Reader, Source};
 use crate::broker::Shutdown;
-use crate::limits::{STREAM_PIECE_BYTES_SMALL, STREAM_PIECES_AHEAD_MAX};
-use crate::memory_budget::{ClientBudget, MemoryPermit};
+use crate::limits::STREAM_PIECES_AHEAD_MAX;
+use crate::memory_budget::ClientBudget;
 use crate::metrics::ConsumeStreamGuard;
 
 /// An item of a streamed read.
@@ -109,31 +109,18 @@ impl StreamTask {
     /// never waits for others: it may have one large piece without memory, and while little is free, it reads on once
     /// its own client has received that.
     async fn read_piece(&mut self) -> Result<Piece, ApiError> {
-        let mut has_spare = self.budget.has_spare();
-        loop {
-            let turn = match has_spare {
-                true => None,
-                // The semaphore is never closed. Heartbeats would wait behind the same piece.
-                false => Arc::clone(&self.turn).acquire_owned().await.ok(),
-            };
-            let (bytes_max, reserved) = reserve_piece(&self.budget);
-            let reader = &mut self.reader;
-            let (next, limit, ended) = (reader.next, reader.limit, reader.ended);
-            let piece = reader.read(bytes_max).await?;
-            let bytes = reader.piece_bytes;
-            if bytes <= STREAM_PIECE_BYTES_SMALL {
-                return Ok(piece);
+        if self.budget.has_spare() {
+            let mut memory = ReadMemory::for_piece(&self.budget);
+            let piece = self.reader.read(usize::MAX, &mut memory).await?;
+            if !memory.is_lacking() {
+                return Ok(Piece { memory: memory.into_permit(), ..piece });
             }
-            let memory = keep_memory(&self.budget, reserved, bytes);
-            let memory = memory.or_else(|| turn.map(MemoryPermit::of_stream));
-            if memory.is_some() {
-                return Ok(Piece { memory, ..piece });
-            }
-            // Other streams were faster. The piece is discarded, because many streams can wait for their clients.
-            reader.seek(next);
-            (reader.limit, reader.ended) = (limit, ended);
-            has_spare = false;
         }
+        // The semaphore is never closed. Heartbeats would wait behind the same piece.
+        let turn = Arc::clone(&self.turn).acquire_owned().await.ok();
+        let mut memory = ReadMemory::for_turn(&self.budget, turn);
+        let piece = self.reader.read(usize::MAX, &mut memory).await?;
+        Ok(Piece { memory: memory.into_permit(), ..piece })
     }
 
     /// Returns once there is more to read, or the node is stopping. Sends heartbeats in the meantime.
@@ -183,6 +170,7 @@ mod tests {
 
     use super::*;
     use crate::fetch::{FetchRequest, OutOfRange};
+    use crate::limits::STREAM_PIECE_BYTES_SMALL;
     use crate::memory_budget::MemoryBudget;
     use crate::test_cluster::{TestCluster, anyone, produce, within};
 

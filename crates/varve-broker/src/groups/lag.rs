@@ -93,7 +93,7 @@ impl Broker {
     }
 
     /// Compares committed offsets with the logs of the partitions' leaders. `None` for partitions whose leader does not
-    /// answer within a second. For each offset with a later record, the leader reads the batch of that record.
+    /// answer within a second. For each offset with a later record, the leader reads the header of its batch.
     pub(super) async fn leader_positions(
         &self,
         offsets: Vec<(TopicPartition, Option<Offset>)>,

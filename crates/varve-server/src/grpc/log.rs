@@ -18,7 +18,7 @@ use varve_broker::fetch::StreamEvent;
 use varve_broker::{Broker, ClientBudget, RequestContext};
 use varve_types::ApiError;
 
-use super::admission::{MessagePermits, ResponseMemory, budget_of};
+use super::admission::{MessagePermits, ResponseMemory, budget_of, response_budget_of};
 use super::convert::{
     consistency_from_proto, consume_response, context, fetch_request, respond, status, to_proto_time,
 };
@@ -150,7 +150,7 @@ impl LogService for LogApi {
         request: Request<v1::ConsumeRequest>,
     ) -> Result<Response<v1::ConsumeResponse>, Status> {
         let ctx = context(&request)?;
-        let budget = budget_of(&self.broker.consume_budget, request.extensions());
+        let budget = response_budget_of(&self.broker.consume_budget, request.extensions());
         let consumed = LogApi::consume(self, &ctx, request.into_inner(), &budget).await;
         consumed.map_err(|error| status(&self.broker, error))
     }

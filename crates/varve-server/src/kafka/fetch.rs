@@ -8,9 +8,9 @@ use futures::FutureExt;
 use futures::future::select_all;
 use tokio::time::{Instant, timeout_at};
 use varve_authz::Action;
-use varve_broker::fetch::{FetchRequest as ReadRequest, OutOfRange, Piece, Reader};
+use varve_broker::MemoryPermit;
+use varve_broker::fetch::{FetchRequest as ReadRequest, OutOfRange, Piece, ReadMemory, Reader};
 use varve_broker::topics::{Replica, Topic, TopicPartition};
-use varve_broker::{ClientBudget, MemoryPermit};
 use varve_env::Entropy;
 use varve_kafka::{
     ErrorCode, FetchPartition, FetchRequest, FetchResponse, FetchTopic, FetchablePartitionResponse,
@@ -23,7 +23,7 @@ use super::connection::{EncodedAnswer, PendingAnswer, decode, wait};
 use super::error::fetch_code;
 use super::produce::current_leader;
 use super::{Call, SeenPartitions, int32, int64, partition_number, serve_items, unsigned};
-use crate::limits::{KAFKA_FETCH_ANSWER_BYTES_MAX, KAFKA_FETCH_ANSWER_BYTES_SMALL};
+use crate::limits::KAFKA_FETCH_ANSWER_BYTES_MAX;
 
 /// Longest time that a fetch may wait for records.
 const WAIT_MAX: Duration = Duration::from_secs(5 * 60);
@@ -54,28 +54,6 @@ pub(super) fn answer(
         answer.reserve_memory(&call, record_bytes).map(Some)
     }
     .boxed()
-}
-
-/// Reserves memory for the records of an answer that has `bytes` already, and returns how many bytes it may have. If
-/// there is not enough memory, the answer is small instead of delayed, because a client that never reads its answers
-/// never releases their memory.
-fn reserve_memory(
-    budget: &ClientBudget,
-    memory: &mut Option<MemoryPermit>,
-    bytes: usize,
-    wanted: i32,
-) -> usize {
-    // At least 1: with a limit of 0, an answer without records would be complete, and the client would ask again at
-    // once.
-    let wanted = usize::try_from(wanted).unwrap_or_default().clamp(1, KAFKA_FETCH_ANSWER_BYTES_MAX);
-    let Some(more) = budget.try_reserve(wanted.saturating_sub(bytes)) else {
-        return wanted.min(KAFKA_FETCH_ANSWER_BYTES_SMALL).max(bytes);
-    };
-    match memory {
-        Some(memory) => memory.merge(more),
-        None => *memory = Some(more),
-    }
-    wanted.max(bytes)
 }
 
 /// A topic of a request, in the order of the response.
@@ -161,40 +139,36 @@ async fn read_records(
     deadline: Instant,
 ) -> Option<MemoryPermit> {
     let budget = call.server.0.fetch_budget.client(&call.ctx.principal, call.client_addr.ip());
-    let (mut memory, mut bytes) = (None, 0);
-    let mut bytes_max = reserve_memory(&budget, &mut memory, bytes, bytes_wanted);
+    // At least 1: with a limit of 0, an answer without records would be complete, and the client would ask again at
+    // once.
+    let bytes_max = usize::try_from(bytes_wanted).unwrap_or_default().clamp(1, KAFKA_FETCH_ANSWER_BYTES_MAX);
+    let mut memory = ReadMemory::new(budget, bytes_max);
     loop {
         for read in reads.iter_mut() {
-            // There is probably no room for batches of further partitions either. They would be read in vain.
-            if !read.read(&mut bytes, bytes_max).await {
+            read.read(&mut memory).await;
+            // There is probably no room for batches of further partitions either. They would be searched in vain.
+            if memory.is_full() {
                 break;
             }
         }
-        if bytes > bytes_max.max(KAFKA_FETCH_ANSWER_BYTES_SMALL) {
-            // The first batch alone is larger than the limit.
-            drop(memory);
-            memory = budget.try_reserve(bytes);
-            if memory.is_none() {
-                // Many requests can wait for memory, and must not keep their batches meanwhile.
-                reads.iter_mut().for_each(PartitionRead::rewind);
-                let reserved = tokio::select! {
-                    biased;
-                    () = call.broker().shutdown.begun() => None,
-                    reserved = timeout_at(deadline, budget.reserve(bytes)) => reserved.ok(),
-                };
-                (memory, bytes_max, bytes) = (Some(reserved?), bytes, 0);
-                continue;
+        if memory.is_lacking() {
+            tokio::select! {
+                biased;
+                () = call.broker().shutdown.begun() => return None,
+                reserved = timeout_at(deadline, memory.wait()) => reserved.ok()?,
             }
+            continue;
         }
-        // While the consumer waits for more records, or receives these, it leaves the rest of the memory to others.
-        if let Some(memory) = &mut memory {
-            memory.shrink(bytes);
-        }
-        let is_complete = bytes >= bytes_min.min(bytes_max) || reads.iter().any(PartitionRead::is_urgent);
+        // While the consumer waits for more records, it leaves the rest of the memory to others.
+        memory.release_unused();
+        let is_complete = memory.used_bytes() >= bytes_min
+            || memory.bytes_left() == 0
+            || memory.is_full()
+            || reads.iter().any(PartitionRead::is_urgent);
         if is_complete || reads.is_empty() || !wait_for_records(call, reads, deadline).await {
-            return memory;
+            return memory.into_permit();
         }
-        bytes_max = reserve_memory(&budget, &mut memory, bytes, bytes_wanted);
+        memory.reserve(bytes_max);
     }
 }
 
@@ -243,8 +217,6 @@ struct PartitionRead {
     target: Option<TopicPartition>,
     /// The epoch of the leader that the client knows, or -1.
     known_epoch: i32,
-    /// Where the client wants to read.
-    offset: Offset,
     /// Bytes that may still be returned.
     bytes_max: usize,
     state: State,
@@ -283,7 +255,6 @@ impl PartitionRead {
             index: request.partition,
             target,
             known_epoch: request.current_leader_epoch,
-            offset: unsigned(request.fetch_offset).map(Offset::new).unwrap_or_default(),
             bytes_max: usize::try_from(request.partition_max_bytes).unwrap_or_default(),
             state,
             batches: Vec::new(),
@@ -295,45 +266,22 @@ impl PartitionRead {
         self.bytes_max == 0 || !matches!(self.state, State::Open(_))
     }
 
-    /// Reads what fits into the answer, which has `answer_bytes` already. Its first batch may exceed the limit, so that
-    /// the client always makes progress (KIP-74). Returns false after a batch that does not fit.
-    async fn read(&mut self, answer_bytes: &mut usize, answer_bytes_max: usize) -> bool {
-        let is_first = *answer_bytes == 0;
-        let answer_bytes_left = answer_bytes_max.saturating_sub(*answer_bytes);
-        let State::Open(reader) = &mut self.state else { return true };
-        let bytes_max = self.bytes_max.min(answer_bytes_left);
-        if bytes_max == 0 && !is_first {
-            return true;
+    /// Reads what fits into the answer. Its first batch may exceed the limits, so that the client always makes progress
+    /// (KIP-74).
+    async fn read(&mut self, memory: &mut ReadMemory) {
+        let State::Open(reader) = &mut self.state else { return };
+        if self.bytes_max.min(memory.bytes_left()) == 0 && memory.used_bytes() > 0 {
+            return;
         }
-        let piece = match reader.read(bytes_max.max(1)).await {
-            Ok(piece) => piece,
-            Err(error) => {
-                if self.batches.is_empty() {
-                    self.state = State::Failed(error);
-                } else {
-                    // The batches before it are returned at once, and the next request gets the error.
-                    self.bytes_max = 0;
-                }
-                return true;
+        match reader.read(self.bytes_max, memory).await {
+            Ok(piece) => {
+                let bytes = piece.batches.iter().map(|stored| stored.batch.size_bytes()).sum();
+                self.bytes_max = self.bytes_max.saturating_sub(bytes);
+                self.batches.extend(piece.batches);
             }
-        };
-        let bytes: usize = piece.batches.iter().map(|stored| stored.batch.size_bytes()).sum();
-        if bytes > answer_bytes_left && !is_first {
-            // A single batch that does not fit. The client asks for it again.
-            self.bytes_max = 0;
-            return false;
-        }
-        self.bytes_max = self.bytes_max.saturating_sub(bytes);
-        *answer_bytes += bytes;
-        self.batches.extend(piece.batches);
-        true
-    }
-
-    /// Discards the records that were read, so that the next read returns them.
-    fn rewind(&mut self) {
-        self.batches.clear();
-        if let State::Open(reader) = &mut self.state {
-            reader.seek(self.offset);
+            Err(error) if self.batches.is_empty() => self.state = State::Failed(error),
+            // The batches before it are returned at once, and the next request gets the error.
+            Err(_) => self.bytes_max = 0,
         }
     }
 

@@ -51,6 +51,36 @@ pub struct StoredBatch {
     pub batch: Batch,
 }
 
+/// The result of a read that never exceeds its limit.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum BoundedRead {
+    /// Whole batches in order; none at the end of the log.
+    Batches(Vec<StoredBatch>),
+    /// The first batch alone exceeds the limit, and was not read. The caller can reserve memory for it, and read again.
+    TooLarge {
+        /// The size of the batch.
+        bytes: usize,
+        /// When the leader appended it.
+        append_time: Timestamp,
+    },
+}
+
+impl BoundedRead {
+    /// The result at the end of the log.
+    pub const EMPTY: Self = Self::Batches(Vec::new());
+
+    /// Applies a limit to batches of which only the first may exceed it.
+    #[must_use]
+    pub fn of(batches: Vec<StoredBatch>, max_bytes: usize) -> Self {
+        match batches.first() {
+            Some(first) if first.batch.size_bytes() > max_bytes => {
+                Self::TooLarge { bytes: first.batch.size_bytes(), append_time: first.append_time }
+            }
+            _ => Self::Batches(batches),
+        }
+    }
+}
+
 /// A segment of a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SegmentInfo {
@@ -327,7 +357,30 @@ impl PartitionLog {
     ///
     /// # Errors
     /// If `from` is trimmed, damaged or cannot be read.
-    pub fn read(&self, from: Offset, until: Offset, max_bytes: usize) -> Result<Vec<StoredBatch>, ReadError> {
+    pub fn read(
+        &self,
+        from: Offset,
+        until: Offset,
+        mut max_bytes: usize,
+    ) -> Result<Vec<StoredBatch>, ReadError> {
+        loop {
+            match self.read_within(from, until, max_bytes)? {
+                BoundedRead::Batches(batches) => return Ok(batches),
+                BoundedRead::TooLarge { bytes, .. } => max_bytes = bytes,
+            }
+        }
+    }
+
+    /// Like [`PartitionLog::read`], but never reads a batch of more than `max_bytes`.
+    ///
+    /// # Errors
+    /// As for [`PartitionLog::read`].
+    pub fn read_within(
+        &self,
+        from: Offset,
+        until: Offset,
+        max_bytes: usize,
+    ) -> Result<BoundedRead, ReadError> {
         self.0.read(from, until, max_bytes)
     }
 

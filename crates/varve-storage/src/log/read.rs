@@ -2,7 +2,7 @@
 
 use super::segment_reader::{ReadLimits, ReadRange, SegmentQuery, SegmentRead, SegmentReader, Target};
 use super::state::{LogState, Op};
-use super::{LogInner, StoredBatch};
+use super::{BoundedRead, LogInner, StoredBatch};
 use crate::error::UNREADABLE;
 use crate::frame::{FrameHeader, FrameKind};
 use crate::scan::to_entry;
@@ -76,7 +76,7 @@ impl LogInner {
             taken.extend(frames.iter().filter_map(|(frame, body)| to_entry(frame, body)));
             return match result? {
                 SegmentRead::EndOfSegment => Ok(taken.len() > len_before),
-                SegmentRead::LimitReached | SegmentRead::Dropped => Ok(false),
+                SegmentRead::LimitReached | SegmentRead::TooLarge(_) | SegmentRead::Dropped => Ok(false),
             };
         }
         Err(ReadError::Stopped(StopReason::Closed))
@@ -105,7 +105,7 @@ impl LogInner {
         from: Offset,
         until: Offset,
         max_bytes: usize,
-    ) -> Result<Vec<StoredBatch>, ReadError> {
+    ) -> Result<BoundedRead, ReadError> {
         // `place_of_offset` does not find a segment with a damaged header, and selects the one before it. If that does
         // not contain `from`, the next segment is read. This is the index of its first entry.
         let mut next_segment: Option<Index> = None;
@@ -117,13 +117,15 @@ impl LogInner {
                     return Err(ReadError::Trimmed { log_start: state.log_start });
                 }
                 if from >= until {
-                    return Ok(Vec::new());
+                    return Ok(BoundedRead::EMPTY);
                 }
                 if from >= state.end_state.next_offset {
-                    return state.damage_after_end().map_or(Ok(Vec::new()), |damage| Err(damage.into()));
+                    return state
+                        .damage_after_end()
+                        .map_or(Ok(BoundedRead::EMPTY), |damage| Err(damage.into()));
                 }
                 if let Some(batches) = state.read_cached(from, until, max_bytes) {
-                    return Ok(batches);
+                    return Ok(BoundedRead::of(batches, max_bytes));
                 }
                 if let Some(reason) = state.failed().filter(|_| !state.is_durable(from)) {
                     return Err(ReadError::Stopped(reason));
@@ -132,9 +134,9 @@ impl LogInner {
                     Some(first_index) => state.segments.place_of_index(first_index),
                     None => Some(state.segments.place_of_offset(from)),
                 };
-                let Some(place) = place else { return Ok(Vec::new()) };
+                let Some(place) = place else { return Ok(BoundedRead::EMPTY) };
                 let index = state.durable_below;
-                let limits = ReadLimits { index, offset: until, max_bytes, at_least_one: true };
+                let limits = ReadLimits { index, offset: until, max_bytes, at_least_one: false };
                 state.query(place, Target::Offset(from), limits)
             };
             let next_index = query.slot.next_index;
@@ -145,9 +147,13 @@ impl LogInner {
                 Ok(SegmentRead::EndOfSegment) if frames.is_empty() && next_index < query.limits.index => {
                     next_segment = Some(next_index);
                 }
+                Ok(SegmentRead::TooLarge(frame)) => {
+                    let bytes = frame.body_len as usize;
+                    return Ok(BoundedRead::TooLarge { bytes, append_time: frame.append_time });
+                }
                 Err(error) if frames.is_empty() => return Err(error),
                 // The batches before the damage are valid. The next read reports the damage.
-                Err(_) | Ok(_) => return to_batches(&query.slot, frames),
+                Err(_) | Ok(_) => return to_batches(&query.slot, frames).map(BoundedRead::Batches),
             }
         }
         Err(ReadError::Stopped(StopReason::Closed))
@@ -161,24 +167,22 @@ impl LogInner {
                 let state = self.lock();
                 let Some(place) = state.place_of_time(time, from) else { return Ok(None) };
                 let index = state.durable_below;
-                let limits = ReadLimits { index, offset: Offset::MAX, max_bytes: 0, at_least_one: true };
+                // Every batch is too large, so that only its header is read.
+                let limits = ReadLimits { index, offset: Offset::MAX, max_bytes: 0, at_least_one: false };
                 (state.query(place, Target::Time(time), limits), state.log_start)
             };
-            let mut frames = Vec::new();
             let wanted = |frame: &FrameHeader| {
                 frame.kind == FrameKind::Entry(EntryKind::Batch)
                     && frame.append_time >= time
                     && frame.next_offset() > log_start
             };
-            match self.read_segment(&query, &wanted, &mut frames)? {
+            match self.read_segment(&query, &wanted, &mut Vec::new())? {
                 SegmentRead::Dropped => match self.lock().stopped.clone() {
                     Some(reason) => return Err(ReadError::Stopped(reason)),
                     None => continue,
                 },
+                SegmentRead::TooLarge(frame) => return Ok(Some(frame.base_offset.max(log_start))),
                 SegmentRead::EndOfSegment | SegmentRead::LimitReached => {}
-            }
-            if let Some((frame, _)) = frames.first() {
-                return Ok(Some(frame.base_offset.max(log_start)));
             }
             let durable_below = query.limits.index;
             if query.slot.next_index >= durable_below {
@@ -346,7 +350,7 @@ impl LogState {
         entry.is_none_or(|entry| entry.log_id.index < self.durable_below)
     }
 
-    /// Like [`LogInner::read`], from the cache. `None` if it does not contain `from`, or if the log has failed before
+    /// Like [`LogInner::read`], from the cache, but at least one batch. `None` if it does not contain `from`, or if the log has failed before
     /// that record was durable.
     pub(super) fn read_cached(
         &self,

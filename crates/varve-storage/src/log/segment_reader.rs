@@ -93,6 +93,8 @@ pub(super) enum SegmentRead {
     EndOfSegment,
     /// The limit for offsets or for bytes was reached.
     LimitReached,
+    /// The first frame exceeds the limit for bytes, and its body was not read.
+    TooLarge(FrameHeader),
     /// The segment was deleted meanwhile.
     Dropped,
 }
@@ -135,6 +137,15 @@ impl<'a> SegmentReader<'a> {
 
     /// Reads the frames that are wanted and accepted.
     pub(super) fn run(mut self, accept: &dyn Fn(&FrameHeader) -> bool) -> Result<SegmentRead, ReadError> {
+        let read = self.read_frames(accept);
+        // The frames would keep all of the window in memory, while their reader only counts their own bytes.
+        if self.taken_bytes < self.window.len_bytes() / 2 {
+            self.frames.iter_mut().for_each(|(_, body)| *body = Bytes::copy_from_slice(body));
+        }
+        read
+    }
+
+    fn read_frames(&mut self, accept: &dyn Fn(&FrameHeader) -> bool) -> Result<SegmentRead, ReadError> {
         let SegmentQuery { slot, target, limits, .. } = self.query;
         let end_index = limits.index.min(slot.next_index);
         while self.next_index < end_index {
@@ -143,7 +154,11 @@ impl<'a> SegmentReader<'a> {
                 return Ok(SegmentRead::LimitReached);
             }
             if !target.is_after(&frame) && accept(&frame) && self.take(&frame)? {
-                return Ok(SegmentRead::LimitReached);
+                return Ok(if self.frames.is_empty() {
+                    SegmentRead::TooLarge(frame)
+                } else {
+                    SegmentRead::LimitReached
+                });
             }
             self.position += frame.frame_len();
             self.next_index = frame.index.next();

@@ -5,7 +5,8 @@ use bytes::Bytes;
 use std::sync::mpsc;
 use varve_env::disk::{CrashMode, FaultyDisk, OpKind};
 use varve_storage::{
-    AppendError, Entry, EntryKind, OpenError, ProducerCheck, ReadError, Retention, StopReason, TruncateError,
+    AppendError, BoundedRead, Entry, EntryKind, OpenError, ProducerCheck, ReadError, Retention, StopReason,
+    TruncateError,
 };
 use varve_types::{Index, Offset, PartitionId, ProducerEpoch, ProducerId, Sequence, Timestamp};
 
@@ -108,6 +109,25 @@ fn entries_can_be_read_before_they_are_durable() {
     world.run();
     assert!(matches!(take(&ack), Some(Ok(()))));
     assert_eq!(log.durable_index(), Some(Index::new(1)));
+}
+
+#[test]
+fn bounded_read_neither_reads_nor_keeps_a_larger_batch() {
+    const LIMIT: usize = 100_000;
+    let world = World::new(3);
+    let (storage, log) = world.open_log();
+    append(&world, &log, vec![sized(0, 1, 10), sized(1, 1, 5 * LIMIT)]);
+    let too_large =
+        BoundedRead::TooLarge { bytes: batch(1, 1, 5 * LIMIT).size_bytes(), append_time: time(1) };
+    assert_eq!(log.read_within(Offset::new(1), Offset::MAX, LIMIT).unwrap(), too_large);
+    world.close(storage, log);
+
+    let (_storage, log) = world.open_log();
+    let before = world.disk.read_bytes();
+    assert_eq!(log.read_within(Offset::new(1), Offset::MAX, LIMIT).unwrap(), too_large);
+    assert!((1..2 * LIMIT as u64).contains(&(world.disk.read_bytes() - before)));
+    let small = log.read(Offset::new(0), Offset::MAX, LIMIT).unwrap().remove(0).batch.into_bytes();
+    assert!(small.try_into_mut().unwrap().capacity() < 1_000, "it does not keep the buffer of the read");
 }
 
 #[test]

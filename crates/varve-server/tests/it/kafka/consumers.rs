@@ -305,6 +305,16 @@ async fn unread_answers_with_large_batches_take_limited_memory() {
     })
     .await;
 
+    // Soon, the batch is no longer cached.
+    let read_bytes = until(async || {
+        let before = node.disk.read_bytes();
+        let records = count_records().await;
+        let bytes = node.disk.read_bytes() - before;
+        (records == 0 && bytes > 0, bytes)
+    })
+    .await;
+    assert!(read_bytes < 1_000_000, "a batch was read without memory");
+
     let mut waiting = waiting_consumers(&node, 3, 0).await;
     if cfg!(target_os = "linux") {
         let mut other = KafkaClient::connect_as_other(node.node.rpc_addr()).await;
