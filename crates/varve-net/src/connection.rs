@@ -35,7 +35,7 @@ pub enum Security {
 /// An accepted connection whose protocol was detected. Reads return all of its bytes, including those that the
 /// detection needed.
 ///
-/// The connection counts towards the limits until it is dropped. After the listener has closed it, reads fail with
+/// The connection counts towards the limits until it is dropped. After it was closed, reads fail with
 /// `ConnectionAborted`, and so do writes that have to wait.
 pub struct Connection {
     stream: Prefixed<BoxStream>,
@@ -109,9 +109,11 @@ impl Connection {
         self.slot.clone()
     }
 
-    /// Returns when the listener has closed the connection.
-    pub fn closed(&self) -> impl Future<Output = ()> + Send + use<> {
-        self.close.clone().cancelled_owned()
+    /// Returns a token that closes the connection when it is cancelled. It is also cancelled when the listener closes
+    /// the connection, and when the connection is dropped.
+    #[must_use]
+    pub fn close_token(&self) -> CancellationToken {
+        self.close.clone()
     }
 
     fn poll_closed(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
@@ -137,6 +139,12 @@ impl Connection {
         let Some(deadline) = &mut blocked.deadline else { return Poll::Pending };
         ready!(deadline.as_mut().poll(cx));
         Poll::Ready(Err(io::ErrorKind::TimedOut.into()))
+    }
+}
+
+impl Drop for Connection {
+    fn drop(&mut self) {
+        self.close.cancel();
     }
 }
 

@@ -3,12 +3,15 @@
 use std::fmt;
 use std::io;
 use std::net::SocketAddr;
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use crate::PeerNetwork;
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use varve_env::net::{BoxStream, Listener, Network};
 use varve_tls::{HandshakeError, ServerTls, VerifiedCertificate};
 
@@ -47,7 +50,9 @@ impl PeerNetwork for TlsPeerNetwork {
                 self.tls.connect_as_peer(stream).await.map_err(HandshakeError::into_io)?;
             (self.check)(node, &certificate)
                 .map_err(|reason| HandshakeError::Untrusted { reason }.into_io())?;
-            Ok(Box::new(stream) as BoxStream)
+            let tls = self.tls.clone();
+            let rejected = async move { tls.until_rejected(&certificate).await }.boxed();
+            Ok(Box::new(UntilRejected { stream, rejected }) as BoxStream)
         }
         .boxed()
     }
@@ -60,6 +65,54 @@ impl PeerNetwork for TlsPeerNetwork {
 impl fmt::Debug for TlsPeerNetwork {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("TlsPeerNetwork").field("tls", &self.tls).finish_non_exhaustive()
+    }
+}
+
+/// A connection whose reads fail once the certificate of the other side is rejected. A node whose certificate was revoked
+/// would otherwise continue to receive records.
+struct UntilRejected<S> {
+    stream: S,
+    rejected: BoxFuture<'static, String>,
+}
+
+impl<S: AsyncRead + Unpin> AsyncRead for UntilRejected<S> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        if let Poll::Ready(reason) = self.rejected.poll_unpin(cx) {
+            // Later reads fail too.
+            self.rejected = std::future::ready(reason.clone()).boxed();
+            return Poll::Ready(Err(HandshakeError::Untrusted { reason }.into_io()));
+        }
+        Pin::new(&mut self.stream).poll_read(cx, buf)
+    }
+}
+
+impl<S: AsyncWrite + Unpin> AsyncWrite for UntilRejected<S> {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write(cx, buf)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write_vectored(cx, bufs)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(cx)
     }
 }
 

@@ -110,8 +110,8 @@ pub struct SecurityConfig {
     pub tls: ServerTlsSettings,
     /// The policy.
     pub acl: AclFiles,
-    /// The age at which clients have to connect again, so that revoked and expired certificates are detected. Most have
-    /// to do so up to a fifth earlier, so that they do not all connect at the same time.
+    /// The age at which gRPC clients and nodes have to connect again, so that both sides show their current certificates.
+    /// Most have to do so up to a fifth earlier, so that they do not all connect at the same time.
     pub connection_age_max: Duration,
     /// How often the files are checked for changes.
     pub reload_interval: Duration,

@@ -31,7 +31,7 @@ use varve_env::net::Listener;
 use varve_env::{Blocking, LogLimiter};
 use varve_telemetry::{Exposition, Telemetry};
 
-use crate::security::{Caller, ConnectInfo, ConnectionExpiry};
+use crate::security::{Caller, ConnectInfo, ConnectionExpiry, PeerRegistry};
 
 /// Longest time until the head of the next request has arrived. Prometheus keeps its connection between two scrapes,
 /// which are usually a minute apart.
@@ -95,6 +95,8 @@ pub(crate) struct Pages {
     pub(crate) responses: MemoryBudget,
     /// Decides who may read metrics on the public port, if the node has certificates.
     pub(crate) access: Option<Arc<AccessControl>>,
+    /// The members of the cluster, which may read them too.
+    pub(crate) nodes: PeerRegistry,
     /// Further pages, which only the operations listener serves.
     pub(crate) ops_pages: Option<Arc<dyn OpsPages>>,
 }
@@ -240,7 +242,12 @@ impl Pages {
     async fn refusal(&self, client: &PageClient) -> Option<Response<Bytes>> {
         let PageClient::Caller(caller, _) = client else { return None };
         match (caller, &self.access) {
-            (Caller::Anonymous { .. }, None) | (Caller::Node { .. }, _) => None,
+            (Caller::Anonymous { .. }, None) => None,
+            (Caller::Node { name, addr }, _) => {
+                let reason = self.nodes.check_member(name).err()?;
+                log_denial(name, *addr, "cluster", METRICS, reason);
+                Some(text(StatusCode::FORBIDDEN, format!("{reason}\n")))
+            }
             (Caller::Client { subject, addr }, Some(access)) => {
                 let client = Subject { name: Arc::clone(subject), addr: *addr, access: Arc::clone(access) };
                 let allowed = client.authorize(Action::Describe, Object::Cluster).await;
@@ -444,6 +451,7 @@ mod tests {
             health: NodeHealth::default(),
             cluster_id: Arc::default(),
             access: policy.map(|policy| access(policy, &telemetry)),
+            nodes: PeerRegistry::default(),
             telemetry,
             blocking: Blocking::Inline,
             newest_metrics: Arc::default(),

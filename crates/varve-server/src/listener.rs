@@ -14,7 +14,7 @@ use crate::grpc::GrpcServer;
 use crate::http::Pages;
 use crate::kafka::KafkaEndpoint;
 use crate::limits::{HTTP_WRITE_TIMEOUT, OVER_LIMIT_AGE, REFUSED_PEERS_MAX};
-use crate::security::{Caller, PeerRegistry, Security};
+use crate::security::{Caller, PeerRegistry, Security, close_when_revoked};
 
 /// Accepts connections, and passes each on by its protocol.
 pub(crate) struct Listener {
@@ -25,7 +25,7 @@ pub(crate) struct Listener {
     pub(crate) kafka: KafkaEndpoint,
     pub(crate) pages: Pages,
     pub(crate) security: Option<Security>,
-    /// The maximum age of connections with certificates. Those of clients may end earlier ([`client_age`]).
+    /// The maximum age of HTTP and peer connections with TLS. The former may end earlier ([`client_age`]).
     pub(crate) age_max: Option<Duration>,
 }
 
@@ -89,7 +89,16 @@ impl Listener {
                 Some(security) => Caller::of(&connection, &security.peer_rule),
                 None => Caller::Anonymous { addr: connection.peer_addr() },
             };
-            let mut age_max = self.age_max.map(|age_max| client_age(age_max, accepted));
+            let certificate_left = self.watch_certificate(&connection, &caller, protocol);
+            let age_max = match protocol {
+                // Kafka's protocol cannot ask a client to move its requests to another connection.
+                Protocol::Kafka => None,
+                Protocol::Peer => self.age_max,
+                Protocol::Http1 | Protocol::Http2 => {
+                    self.age_max.map(|age_max| client_age(age_max, accepted))
+                }
+            };
+            let mut age_max = age_max.into_iter().chain(certificate_left).min();
             accepted = accepted.wrapping_add(1);
             if let Caller::Client { subject, addr } = &caller
                 && let Err(limit) = connection.slot().admit(subject)
@@ -109,22 +118,56 @@ impl Listener {
                     drop(varve_env::spawn_task(serving));
                 }
                 // Kafka's protocol cannot report the reason, so the connection is closed.
-                Protocol::Kafka if matches!(caller, Caller::OverLimit { .. }) => {}
+                Protocol::Kafka if self.refuses_all_requests(&caller) => {}
                 Protocol::Kafka => self.kafka.serve(connection, caller, age_max),
                 Protocol::Peer => {
                     if let Some(server) = self.peers.0.get()
                         && let Some(tasks) = peers.tasks_for(&caller)
                     {
-                        tasks.spawn(server.clone().serve(connection, caller, self.age_max).boxed());
+                        tasks.spawn(server.clone().serve(connection, caller, age_max).boxed());
                     }
                 }
             }
         }
     }
+
+    /// Closes a connection as soon as its certificate is rejected, or its node is removed. Returns the time until the
+    /// certificate expires, if there is one.
+    fn watch_certificate(
+        &self,
+        connection: &Connection,
+        caller: &Caller,
+        protocol: Protocol,
+    ) -> Option<Duration> {
+        let varve_net::Security::Tls { certificate: Some(certificate) } = connection.security() else {
+            return None;
+        };
+        let (Caller::Client { subject: name, addr } | Caller::Node { name, addr }) = caller else {
+            return None;
+        };
+        let tls = self.security.as_ref()?.tls.clone();
+        let watched = certificate.clone();
+        let rejected =
+            async move { format!("the certificate is rejected: {}", tls.until_rejected(&watched).await) };
+        close_when_revoked(connection.close_token(), Arc::clone(name), *addr, rejected);
+        // On a peer connection, the gate checks the id of the node, and sends it the reason.
+        if matches!(caller, Caller::Node { .. }) && protocol != Protocol::Peer {
+            let removed = self.pages.nodes.until_removed(Arc::clone(name));
+            close_when_revoked(connection.close_token(), Arc::clone(name), *addr, removed);
+        }
+        certificate.time_left()
+    }
+
+    /// Whether a Kafka client has identified itself, but may send no request.
+    fn refuses_all_requests(&self, caller: &Caller) -> bool {
+        let Caller::Node { name, addr } = caller else { return matches!(caller, Caller::OverLimit { .. }) };
+        let checked = self.pages.nodes.check_member(name);
+        checked.inspect_err(|reason| log_denial(name, *addr, "cluster", "connect", reason)).is_err()
+    }
 }
 
 impl PeerServer {
-    /// Serves a connection until it ends, at most for `age_max`. The other node then connects again, which checks its
+    /// Serves a connection until it ends, at most for `age_max`. The other node then connects again, with its current
     /// certificate.
     async fn serve(self, connection: Connection, caller: Caller, age_max: Option<Duration>) {
         let addr = connection.peer_addr();

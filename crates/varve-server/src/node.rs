@@ -138,8 +138,8 @@ impl Node {
         // metadata.
         tasks.spawn(run_storage_ticks(storage.clone()));
         let addresses = AddressBook::new(known_peers);
-        let PeerConnections { peers, peer_client, service, registry } =
-            connect_peers(&env, &config, &identity, &addresses, security.as_ref(), &front.peers)?;
+        let PeerConnections { peers, peer_client, service } =
+            connect_peers(&env, &config, &identity, &addresses, security.as_ref(), &front)?;
         let metadata = MetadataOpener {
             env: &env,
             storage: &storage,
@@ -151,7 +151,7 @@ impl Node {
             client: &*client,
         };
         let metadata = metadata.open().await?;
-        registry.open(metadata.clone());
+        front.pages.nodes.open(metadata.clone());
         let view = ClusterView { identity, metadata, gossip: members, addresses };
         let recovery = ControllerRecovery::new(view.clone(), config.recovery_confirmation);
         front.gate.set_recovery(recovery.clone());
@@ -341,6 +341,7 @@ impl FrontEnd {
             newest_metrics: Arc::default(),
             responses: responses.clone(),
             access: security.map(|security| Arc::clone(&security.access)),
+            nodes: PeerRegistry::default(),
             ops_pages: config.ops_pages.clone(),
         };
         let ops_addr = serve_ops(env, config, &pages, ops_connections, tasks).await?;
@@ -601,8 +602,6 @@ struct PeerConnections {
     peer_client: PeerClient,
     /// Answers the requests of other nodes.
     service: PeerService,
-    /// Checks the ids of other nodes, once the metadata are open.
-    registry: PeerRegistry,
 }
 
 fn connect_peers(
@@ -611,12 +610,12 @@ fn connect_peers(
     identity: &NodeIdentity,
     addresses: &AddressBook,
     security: Option<&Security>,
-    endpoint: &PeerEndpoint,
+    front: &FrontEnd,
 ) -> Result<PeerConnections, StartError> {
     let cluster = identity.cluster_bytes();
     let cluster = cluster.ok_or_else(|| StartError::IdentityUnknown { dir: config.data_dir.clone() })?;
     let this = PeerIdentity { cluster, node: identity.node_id.get() };
-    let registry = PeerRegistry::default();
+    let registry = front.pages.nodes.clone();
     let (network, entropy) = (Arc::clone(&env.network), Arc::clone(&env.entropy));
     let peer_client = match security {
         Some(Security { tls, peer_rule, .. }) => {
@@ -629,8 +628,8 @@ fn connect_peers(
     let wire = Arc::new(WireNetwork::new(peer_client.clone(), &env.telemetry));
     let peers = Peers::new(identity.node_id, wire, Arc::clone(&env.clock));
     let service = PeerService::new(peers.clone());
-    endpoint.open(PeerServer { identity: this, service: service.clone(), registry: registry.clone() });
-    Ok(PeerConnections { peers, peer_client, service, registry })
+    front.peers.open(PeerServer { identity: this, service: service.clone(), registry });
+    Ok(PeerConnections { peers, peer_client, service })
 }
 
 /// The network for gRPC requests to other nodes.

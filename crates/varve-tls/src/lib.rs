@@ -2,7 +2,8 @@
 //!
 //! [`ServerTls`] is for nodes. It accepts connections ([`ServerTls::accept`]), and connects to other nodes
 //! ([`ServerTls::connect_as_peer`], [`ServerTls::connect_as_client`]). [`ClientTls`] is for clients. Both can
-//! [reload](ServerTls::reload_if_changed) their files for new connections; open connections are not affected.
+//! [reload](ServerTls::reload_if_changed) their files for new connections. The owner of an open connection learns
+//! from [`ServerTls::until_rejected`] that the new files reject its certificate.
 //!
 //! This crate does no access control: it returns the verified certificate as [`VerifiedCertificate`]. It must not
 //! depend on sockets, the data of a connection, or the cluster. Start reading at [`TlsFiles`], then

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 use rustls::client::{Resumption, WebPkiServerVerifier, verify_server_cert_signed_by_trust_anchor};
 use rustls::crypto::ring;
@@ -16,6 +16,7 @@ use rustls::{
     CertificateError, ClientConfig, ProtocolVersion, RootCertStore, ServerConfig, SupportedProtocolVersion,
 };
 use tokio::io::{AsyncRead, AsyncWrite, BufReader};
+use tokio::sync::{Mutex, watch};
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 use zeroize::Zeroizing;
 
@@ -63,17 +64,23 @@ pub struct ServerTls(Arc<Shared>);
 
 struct Shared {
     settings: ServerTlsSettings,
-    state: RwLock<Arc<State>>,
+    state: watch::Sender<Arc<State>>,
+    /// After a reload, the certificates of open connections are verified one at a time. Thousands of them would
+    /// otherwise occupy all threads of the runtime for seconds.
+    verifying: Mutex<()>,
 }
 
 /// The configuration created from one version of the files.
 struct State {
+    /// The number of reloads before this version.
+    generation: u64,
     /// For accepted connections.
     server_config: Arc<ServerConfig>,
     /// For [`ServerTls::connect_as_peer`].
     peer_config: Arc<ClientConfig>,
     /// For [`ServerTls::connect_as_client`].
     client_config: Arc<ClientConfig>,
+    client_verifier: Arc<dyn ClientCertVerifier>,
     peer_verifier: Arc<dyn ClientCertVerifier>,
     server_certificate: Arc<CertifiedKey>,
     /// Whether it comes from another CA than those of the clients.
@@ -96,11 +103,11 @@ impl ServerTls {
     /// # Errors
     /// The first invalid file.
     pub fn open(settings: ServerTlsSettings) -> Result<Self, TlsError> {
-        let state = RwLock::new(Arc::new(State::read(&settings)?));
-        Ok(Self(Arc::new(Shared { settings, state })))
+        let state = watch::Sender::new(Arc::new(State::read(&settings, 0)?));
+        Ok(Self(Arc::new(Shared { settings, state, verifying: Mutex::default() })))
     }
 
-    /// Reloads the files for new connections if any of them has changed. Returns whether this was the case. `check`
+    /// Reloads the files if any of them has changed. Returns whether this was the case. `check`
     /// gets the new certificate that this node presents to other nodes, in DER, and returns the reason if it is not
     /// valid for this node. Blocks.
     ///
@@ -116,7 +123,7 @@ impl ServerTls {
         }
         let peer = &self.0.settings.peer;
         let unusable = |file: &PathBuf, reason| TlsError::Unusable { file: file.clone(), reason };
-        let state = Arc::new(State::read(&self.0.settings)?);
+        let state = Arc::new(State::read(&self.0.settings, self.state().generation + 1)?);
         check(&end_entity(&state.peer_certificate)).map_err(|reason| unusable(&peer.cert, reason))?;
         // With a certificate that other nodes reject, this node would lose its connections to them one by one.
         // If they reject the present one already, the new files cannot make it worse.
@@ -124,8 +131,27 @@ impl ServerTls {
             let rejected = |reason| unusable(&peer.cert, format!("other nodes would reject it: {reason}"));
             state.verify_own_certificate().map_err(rejected)?;
         }
-        *self.0.state.write().unwrap_or_else(PoisonError::into_inner) = state;
+        self.0.state.send_replace(state);
         Ok(true)
+    }
+
+    /// Verifies the certificate of an open connection again after each reload. Returns the reason once it is rejected,
+    /// for example because it was revoked, or its CA was removed.
+    pub async fn until_rejected(&self, certificate: &VerifiedCertificate) -> String {
+        let VerifiedCertificate { end_entity, intermediates, is_issued_by_peer_ca, .. } = certificate;
+        let mut states = self.0.state.subscribe();
+        let mut verified = certificate.generation;
+        loop {
+            // This cannot fail, because `self` has the sender.
+            drop(states.wait_for(|state| state.generation != verified).await);
+            let _turn = self.0.verifying.lock().await;
+            let state = self.state();
+            let verifier = if *is_issued_by_peer_ca { &state.peer_verifier } else { &state.client_verifier };
+            if let Err(reason) = verify(&**verifier, end_entity, intermediates) {
+                return reason;
+            }
+            verified = state.generation;
+        }
     }
 
     /// The certificate that this node presents to clients, in DER, and its file.
@@ -181,9 +207,7 @@ impl ServerTls {
         if alpn == Alpn::Peer && connection.protocol_version() != Some(ProtocolVersion::TLSv1_3) {
             return Err(HandshakeError::Failed { reason: "nodes must use TLS 1.3".to_owned() });
         }
-        let certificate = connection
-            .peer_certificates()
-            .and_then(|chain| verified_certificate(&*state.peer_verifier, chain));
+        let certificate = connection.peer_certificates().and_then(|chain| state.verified_certificate(chain));
         Ok(Accepted { stream: stream.into(), alpn, certificate })
     }
 
@@ -208,7 +232,7 @@ impl ServerTls {
             .await
             .map_err(HandshakeError::from_io)?;
         let chain = stream.get_ref().1.peer_certificates();
-        let certificate = chain.and_then(|chain| verified_certificate(&*state.peer_verifier, chain));
+        let certificate = chain.and_then(|chain| state.verified_certificate(chain));
         let missing = || HandshakeError::Untrusted { reason: "the node presented no certificate".into() };
         Ok((stream.into(), certificate.ok_or_else(missing)?))
     }
@@ -239,7 +263,7 @@ impl ServerTls {
     }
 
     fn state(&self) -> Arc<State> {
-        Arc::clone(&self.0.state.read().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.0.state.borrow())
     }
 }
 
@@ -250,7 +274,7 @@ impl fmt::Debug for ServerTls {
 }
 
 impl State {
-    fn read(settings: &ServerTlsSettings) -> Result<Self, TlsError> {
+    fn read(settings: &ServerTlsSettings, generation: u64) -> Result<Self, TlsError> {
         let ServerTlsSettings { server, peer, crl, min_version } = settings;
         // Read before the files are parsed, so that a change in between triggers another reload.
         let contents = contents(settings)?;
@@ -277,7 +301,7 @@ impl State {
             .with_protocol_versions(min_version.and_above())
             .map_err(|error| unusable(&server.cert, &error))?
             .with_client_cert_verifier(Arc::new(EitherVerifier::new(
-                client_verifier,
+                Arc::clone(&client_verifier),
                 Arc::clone(&peer_verifier),
             )))
             .with_cert_resolver(Arc::new(CertificateByProtocol {
@@ -292,9 +316,11 @@ impl State {
             peer_config(&peer_certificate, &peer_verifier).map_err(|error| unusable(&peer.cert, &error))?;
         let client_config = client_config(Some(&peer_certificate), &server.ca, &lists)?;
         Ok(Self {
+            generation,
             server_config: Arc::new(server_config),
             peer_config,
             client_config,
+            client_verifier,
             peer_verifier,
             has_foreign_server_certificate: has_unknown_issuer(&server_certificate, &client_roots),
             server_certificate,
@@ -309,12 +335,32 @@ impl State {
     /// nodes trust the same CAs. Returns the reason if they would reject it.
     fn verify_own_certificate(&self) -> Result<(), String> {
         let Some((own, intermediates)) = self.peer_certificate.cert.split_first() else { return Ok(()) };
-        let verified = self.peer_verifier.verify_client_cert(own, intermediates, UnixTime::now());
-        verified.map(drop).map_err(|error| match HandshakeError::find(&error) {
-            Some(HandshakeError::Untrusted { reason }) => reason,
-            _ => error.to_string(),
+        verify(&*self.peer_verifier, own, intermediates)
+    }
+
+    /// Returns the certificate of the other side, which a handshake with this configuration has verified.
+    fn verified_certificate(&self, chain: &[CertificateDer<'static>]) -> Option<VerifiedCertificate> {
+        let (end_entity, intermediates) = chain.split_first()?;
+        Some(VerifiedCertificate {
+            end_entity: Arc::new(end_entity.clone()),
+            intermediates: intermediates.into(),
+            is_issued_by_peer_ca: verify(&*self.peer_verifier, end_entity, intermediates).is_ok(),
+            generation: self.generation,
         })
     }
+}
+
+/// Verifies a certificate outside a handshake. Returns the reason if it is rejected.
+fn verify(
+    verifier: &dyn ClientCertVerifier,
+    end_entity: &CertificateDer<'_>,
+    intermediates: &[CertificateDer<'_>],
+) -> Result<(), String> {
+    let verified = verifier.verify_client_cert(end_entity, intermediates, UnixTime::now());
+    verified.map(drop).map_err(|error| match HandshakeError::find(&error) {
+        Some(HandshakeError::Untrusted { reason }) => reason,
+        _ => error.to_string(),
+    })
 }
 
 /// Creates the configuration for connections to other nodes as a peer.
@@ -386,17 +432,6 @@ fn has_unknown_issuer(certified: &CertifiedKey, authorities: &RootCertStore) -> 
 
 fn end_entity(certified: &CertifiedKey) -> Vec<u8> {
     certified.cert.first().map(|certificate| certificate.as_ref().to_vec()).unwrap_or_default()
-}
-
-/// Returns the certificate of the other side, which the handshake has verified. `peer_verifier` only determines whether
-/// a CA for nodes has issued it.
-fn verified_certificate(
-    peer_verifier: &dyn ClientCertVerifier,
-    chain: &[CertificateDer<'_>],
-) -> Option<VerifiedCertificate> {
-    let (end_entity, intermediates) = chain.split_first()?;
-    let as_peer = peer_verifier.verify_client_cert(end_entity, intermediates, UnixTime::now());
-    Some(VerifiedCertificate::new(end_entity, as_peer.is_ok()))
 }
 
 /// Selects the certificate for nodes or for clients.

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::ring;
@@ -11,6 +12,7 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore, SignatureScheme,
 };
+use x509_parser::prelude::{FromDer, X509Certificate};
 
 /// Accepts client certificates that were issued by one of these CAs and not revoked. Connections without a
 /// certificate are accepted here, and rejected later with an error that the client can read.
@@ -133,19 +135,33 @@ impl ServerCertVerifier for PeerServerVerifier {
 /// Clones share the data.
 #[derive(Clone, PartialEq, Eq)]
 pub struct VerifiedCertificate {
-    der: Arc<[u8]>,
-    is_issued_by_peer_ca: bool,
+    pub(crate) end_entity: Arc<CertificateDer<'static>>,
+    pub(crate) intermediates: Arc<[CertificateDer<'static>]>,
+    pub(crate) is_issued_by_peer_ca: bool,
+    /// The version of the CAs and revocation lists with which it was verified.
+    pub(crate) generation: u64,
 }
 
 impl VerifiedCertificate {
-    pub(crate) fn new(end_entity: &CertificateDer<'_>, is_issued_by_peer_ca: bool) -> Self {
-        Self { der: end_entity.as_ref().into(), is_issued_by_peer_ca }
-    }
-
     /// The certificate in DER.
     #[must_use]
     pub fn der(&self) -> &[u8] {
-        &self.der
+        &self.end_entity
+    }
+
+    /// The time until it expires, or one of its intermediate certificates. `None` if it cannot be parsed.
+    #[must_use]
+    pub fn time_left(&self) -> Option<Duration> {
+        let now = UnixTime::now().as_secs();
+        let seconds_left = |der: &CertificateDer<'_>| {
+            let (_, parsed) = X509Certificate::from_der(der).ok()?;
+            // It is still valid during its last second.
+            let end = u64::try_from(parsed.validity().not_after.timestamp() + 1).unwrap_or_default();
+            Some(end.saturating_sub(now))
+        };
+        // The verification has not used intermediate certificates that are already expired.
+        let intermediates = self.intermediates.iter().filter_map(seconds_left).filter(|left| *left > 0);
+        Some(Duration::from_secs(intermediates.fold(seconds_left(&self.end_entity)?, u64::min)))
     }
 
     /// Whether it was issued by a CA for nodes. This does not identify a node, because that CA may also issue
@@ -159,8 +175,8 @@ impl VerifiedCertificate {
 impl fmt::Debug for VerifiedCertificate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("VerifiedCertificate")
-            .field("bytes", &self.der.len())
+            .field("bytes", &self.der().len())
             .field("is_issued_by_peer_ca", &self.is_issued_by_peer_ca)
-            .finish()
+            .finish_non_exhaustive()
     }
 }

@@ -121,7 +121,7 @@ impl AddressBook {
 }
 
 /// Waits for the next change of a watch. Never returns once the sender is gone, so that a loop around it does not spin.
-pub(crate) async fn next_change<T>(watch: &mut watch::Receiver<T>) {
+pub async fn next_change<T>(watch: &mut watch::Receiver<T>) {
     if watch.changed().await.is_err() {
         std::future::pending::<()>().await;
     }

@@ -15,7 +15,7 @@ mod recovery;
 mod registration;
 mod view;
 
-pub use addresses::AddressBook;
+pub use addresses::{AddressBook, next_change};
 pub use identity::{FOUNDER, KnownPeer, NodeFile, NodeIdentity};
 pub use join::{ClusterClient, InitRequest, JoinedCluster, NodeRegistration, join_or_create};
 pub use members::{GossipMembers, MemberNode};
@@ -24,7 +24,6 @@ pub use recovery::ControllerRecovery;
 pub use registration::{Removal, check_identity, register, wait_for_other_cluster, wait_for_removal};
 pub use view::{ClusterInfo, ClusterView, ServerInfo, ServerList};
 
-pub(crate) use addresses::next_change;
 pub(crate) use balancer::hand_over;
 
 use std::time::Duration;

@@ -1,9 +1,7 @@
 //! The server's side of a login by SASL (RFC 4422).
 
-use std::sync::Arc;
-
-use super::Users;
 use super::scram::{ClientFirst, ScramError, ScramExchange, ScramHash};
+use super::{Account, Users};
 use crate::boxed;
 use crate::limits::LOGIN_MESSAGE_BYTES_MAX;
 
@@ -51,8 +49,8 @@ enum State {
     Start(Mechanism),
     /// The client has the salt, and must prove that it knows the password.
     Proof {
-        user: String,
-        exchange: ScramExchange,
+        account: Account,
+        exchange: Box<ScramExchange>,
     },
     /// The login has succeeded or failed.
     Ended,
@@ -65,8 +63,8 @@ pub enum LoginStep {
     Continue(String),
     /// The client is this user. The client needs the answer to verify the server; it may be empty.
     Done {
-        /// The name of the user.
-        user: Arc<str>,
+        /// The user.
+        account: Account,
         /// The last answer.
         answer: String,
     },
@@ -107,35 +105,45 @@ impl Login {
             State::Start(Mechanism::ScramSha256) => self.start_scram(ScramHash::Sha256, message),
             State::Start(Mechanism::ScramSha512) => self.start_scram(ScramHash::Sha512, message),
             State::Start(Mechanism::Plain) => self.check_plain(message).await,
-            State::Proof { user, exchange } => match exchange.finish(message) {
-                Ok(answer) => Ok(LoginStep::Done { user: user.into(), answer }),
-                Err(ScramError::Message(reason)) => Err(LoginError::Protocol(reason)),
-                Err(ScramError::WrongPassword) => Err(self.wrong_credentials(user)),
-            },
+            State::Proof { account, exchange } => {
+                let proof = match exchange.finish(message) {
+                    Ok(answer) => Some(answer),
+                    Err(ScramError::WrongPassword) => None,
+                    Err(ScramError::Message(reason)) => return Err(LoginError::Protocol(reason)),
+                };
+                self.finish(account, proof)
+            }
             State::Ended => Err(LoginError::Protocol("the login has ended")),
         }
     }
 
     fn start_scram(&mut self, hash: ScramHash, message: &[u8]) -> Result<LoginStep, LoginError> {
         let first = ClientFirst::parse(message).map_err(LoginError::Protocol)?;
-        let (user, verifier) = (first.name.clone(), self.users.verifier(hash, &first.name));
+        let (account, verifier) = self.users.account(hash, &first.name);
         let (exchange, answer) = ScramExchange::start(first, verifier, &self.users.random());
-        self.state = State::Proof { user, exchange };
+        self.state = State::Proof { account, exchange: Box::new(exchange) };
         Ok(LoginStep::Continue(answer))
     }
 
     async fn check_plain(&self, message: &[u8]) -> Result<LoginStep, LoginError> {
         let (user, password) = parse_plain(message).map_err(LoginError::Protocol)?;
-        let (user, password) = (user.to_owned(), password.to_owned());
-        let verifier = self.users.verifier(ScramHash::Sha256, &user);
-        match self.users.run_hashing(move || verifier.is_password(&password)).await {
-            true => Ok(LoginStep::Done { user: user.into(), answer: String::new() }),
-            false => Err(self.wrong_credentials(user)),
-        }
+        let password = password.to_owned();
+        let (account, verifier) = self.users.account(ScramHash::Sha256, user);
+        let is_right = self.users.run_hashing(move || verifier.is_password(&password)).await;
+        self.finish(account, is_right.then(String::new))
     }
 
-    fn wrong_credentials(&self, user: String) -> LoginError {
-        LoginError::Credentials { exists: self.users.exists(&user), user }
+    /// Ends the login. `answer` is the last answer, or `None` if the password is wrong.
+    fn finish(&self, account: Account, answer: Option<String>) -> Result<LoginStep, LoginError> {
+        let state = self.users.view.state();
+        // A client can wait for minutes before it sends its proof. The password may have changed meanwhile.
+        match answer.filter(|_| account.change_in(&state).is_none()) {
+            Some(answer) => Ok(LoginStep::Done { account, answer }),
+            None => {
+                let exists = state.user(&account.name).is_some();
+                Err(LoginError::Credentials { user: account.name.to_string(), exists })
+            }
+        }
     }
 }
 

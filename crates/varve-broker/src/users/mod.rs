@@ -12,14 +12,14 @@ use std::sync::Arc;
 
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
-use varve_controller::{Command, Secret, User};
+use varve_controller::{Command, Metadata, Secret, User};
 use varve_env::Env;
 use varve_types::{ApiError, Reason, Timestamp};
 
 use self::scram::{ScramHash, Verifier};
 use crate::access::{Principal, RequestContext};
 use crate::boxed;
-use crate::cluster::ClusterView;
+use crate::cluster::{ClusterView, next_change};
 use crate::error::{command_error, invalid, metadata_error, timed_out};
 use crate::limits::{CHANGE_TIMEOUT, PASSWORD_BYTES_MAX, PASSWORD_HASHES_AT_ONCE};
 
@@ -33,6 +33,26 @@ pub struct Users {
     env: Env,
     view: ClusterView,
     hashing: Arc<Semaphore>,
+}
+
+/// A user with the password that it had when a client logged in.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Account {
+    /// The name of the user.
+    pub name: Arc<str>,
+    /// `None` if there was no such user.
+    stored: Option<User>,
+}
+
+impl Account {
+    /// Why the password is no longer valid in these metadata; `None` if it is.
+    fn change_in(&self, metadata: &Metadata) -> Option<&'static str> {
+        match metadata.user(&self.name) {
+            None => Some("the user was deleted"),
+            Some(user) if Some(user) != self.stored.as_ref() => Some("the password was changed"),
+            Some(_) => None,
+        }
+    }
 }
 
 impl Users {
@@ -84,8 +104,7 @@ impl Users {
         Ok(state.users().map(|(name, user)| (name.to_owned(), user.password_set_ms)).collect())
     }
 
-    /// Deletes a user. Its connections continue until they have to log in again. The caller must have authorized the
-    /// request.
+    /// Deletes a user. The caller must have authorized the request.
     ///
     /// # Errors
     /// `USER_NOT_FOUND`; `CHANGE_REFUSED` if this node does not identify clients.
@@ -97,28 +116,37 @@ impl Users {
         Ok(())
     }
 
+    /// Returns the reason once the user was deleted, or has another password.
+    pub async fn until_changed(&self, account: &Account) -> &'static str {
+        let mut states = self.view.metadata.follow();
+        loop {
+            if let Some(reason) = account.change_in(&states.borrow_and_update()) {
+                return reason;
+            }
+            next_change(&mut states).await;
+        }
+    }
+
     async fn change(&self, command: Command) -> Result<(), ApiError> {
         let changed = timeout(CHANGE_TIMEOUT, self.view.metadata.propose(command)).await;
         let changed = changed.map_err(|_| timed_out("the metadata", CHANGE_TIMEOUT))?;
         changed.map_err(command_error)?.map(drop).map_err(metadata_error)
     }
 
-    fn exists(&self, name: &str) -> bool {
-        self.view.state().user(name).is_some()
-    }
-
-    /// The verifier of a user, or a decoy that looks the same to the client.
-    fn verifier(&self, hash: ScramHash, name: &str) -> Verifier {
+    /// The account of a user with its verifier. An unknown user has a decoy that looks the same to the client.
+    fn account(&self, hash: ScramHash, name: &str) -> (Account, Verifier) {
         let state = self.view.state();
         // The secret is created with the first user. Before that, there is no name that a client could find out.
         let secret = state.decoy_secret().map_or("", Secret::reveal);
         // Computed in both cases, so that the time does not tell whether the user exists.
         let decoy = Verifier::decoy(hash, secret, name);
-        let stored = state.user(name).map(|user| match hash {
+        let account = Account { name: name.into(), stored: state.user(name).cloned() };
+        let stored = account.stored.as_ref().map(|user| match hash {
             ScramHash::Sha256 => &user.scram_sha_256,
             ScramHash::Sha512 => &user.scram_sha_512,
         });
-        stored.and_then(|stored| Verifier::parse(stored.reveal())).unwrap_or(decoy)
+        let verifier = stored.and_then(|stored| Verifier::parse(stored.reveal())).unwrap_or(decoy);
+        (account, verifier)
     }
 
     /// Runs work that hashes a password outside the threads that serve requests. Few run at the same time, so that

@@ -51,14 +51,14 @@ impl GrpcServer {
         metrics: RpcMetrics,
         pages: Pages,
     ) -> Self {
-        let guarded = Guard::new(gate, security.map(|security| Arc::clone(&security.access)));
+        let guarded =
+            Guard::new(gate, security.map(|security| Arc::clone(&security.access)), pages.nodes.clone());
         let services = WithPages::new(Measured::new(guarded, metrics), pages);
         Self { services, connections: TaskTracker::new(), stop: CancellationToken::new() }
     }
 
     /// Serves a connection in a task of its own. At the age `age_max` it accepts no more requests, so that the client
-    /// connects again, and [`CONNECTION_AGE_GRACE`] later it ends. Streams can last forever, and certificates are only
-    /// checked in handshakes.
+    /// connects again, and [`CONNECTION_AGE_GRACE`] later it ends, even if it still has streams.
     ///
     /// While the node stops, a new connection only serves probes and metrics, and gRPC requests are refused. If it were
     /// closed instead, the client would not know whether its first request was executed.

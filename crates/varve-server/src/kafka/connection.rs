@@ -17,6 +17,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 use varve_broker::access::log_denial;
+use varve_broker::users::Account;
 use varve_broker::{ClientBudget, MemoryPermit, Principal, RequestContext};
 use varve_kafka::{
     ApiKey, DecodeError, ErrorCode, Frame, Message, ProduceRequest, RequestHeader, SaslAuthenticateRequest,
@@ -25,7 +26,7 @@ use varve_kafka::{
 use varve_net::{Connection, ConnectionSlot};
 
 use super::produce::ProduceHandler;
-use super::sasl::{self, SaslLogin};
+use super::sasl::{self, SESSION_LIFETIME_MS, SaslLogin};
 use super::{Call, KafkaServer, handlers, metadata};
 use crate::arrival::{ArrivalDeadline, too_slow};
 use crate::limits::{
@@ -33,7 +34,7 @@ use crate::limits::{
     KAFKA_PRODUCE_BYTES_MAX, KAFKA_REQUEST_BYTES_MAX, KAFKA_REQUESTS_WAITING_MAX, REQUEST_BYTES_MAX,
     UNAUTHENTICATED_REQUEST_BYTES_MAX,
 };
-use crate::security::{Caller, ConnectionExpiry};
+use crate::security::{Caller, ConnectionExpiry, close_when_revoked};
 
 /// Size of the first fields of a request: its length, its API key and its version.
 const HEAD_BYTES: usize = 8;
@@ -44,6 +45,12 @@ const READ_BUFFER_BYTES: usize = 4 * 1024;
 /// How long the server reads further requests after its last answer, before it closes a connection that has not reached
 /// its maximum age.
 const LINGER_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// A connection that has reached its maximum age is closed after this time without requests and answers.
+const QUIET_TIME: Duration = Duration::from_millis(100);
+
+/// Longest wait for such a moment. The rest of [`CONNECTION_AGE_GRACE`] is for the requests in progress.
+const QUIET_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// Time limit for the remaining requests after the client has closed the connection.
 const CLOSED_TIMEOUT: Duration = Duration::from_secs(2);
@@ -151,24 +158,29 @@ enum End {
     Expired,
 }
 
-/// Serves a connection until it ends. After `age_max`, it answers no more requests, so that the client connects again.
+/// Serves a connection until it ends. At the age `age_max` its certificate expires. It is then closed in a moment
+/// without requests, so that the client connects again with a new one.
 pub(super) async fn serve(
     server: KafkaServer,
     connection: Connection,
     caller: Caller,
     age_max: Option<Duration>,
 ) {
-    let (addr, slot, closed) = (connection.peer_addr(), connection.slot(), connection.closed());
+    let (addr, slot) = (connection.peer_addr(), connection.slot());
+    let close = connection.close_token();
     let (read, write) = split(connection);
     let (queue, answers) = mpsc::channel(KAFKA_REQUESTS_WAITING_MAX);
     let shared = server.0.clone();
     let mut session = Session {
         addr,
         slot,
+        close: close.clone(),
         expiry: ConnectionExpiry::at_age(age_max),
+        last_request: ConnectionExpiry::at_age(age_max.map(|age_max| age_max + QUIET_WAIT_MAX)),
         principal: server.principal(&caller),
         login: server.0.access.as_ref().map(|_| SaslLogin::new(server.0.broker.users.clone(), addr)),
         login_has_headers: true,
+        user: None,
         produce_handler: None,
         disconnected: Arc::default(),
         read: BufReader::with_capacity(READ_BUFFER_BYTES, read),
@@ -210,13 +222,13 @@ pub(super) async fn serve(
         }
     };
     // Each request can wait for minutes, and they are served one after another. Without this limit, the last requests
-    // of a client whose certificate was revoked could continue for hours.
+    // of a client whose certificate has expired could continue for hours.
     let end = ConnectionExpiry::at_age(age_max.map(|age_max| age_max + CONNECTION_AGE_GRACE));
     let served = tokio::select! {
         biased;
         served = serving => served,
         () = end.passed() => Ok(()),
-        () = closed => Ok(()),
+        () = close.cancelled() => Ok(()),
     };
     match served {
         Ok(()) | Err(ConnectionError::Io(_)) => {}
@@ -261,14 +273,22 @@ struct Session {
     server: KafkaServer,
     addr: SocketAddr,
     slot: ConnectionSlot,
+    /// Closes the connection when it is cancelled.
+    close: CancellationToken,
+    /// From then on, the connection ends in the first moment without requests.
     expiry: ConnectionExpiry,
+    /// From then on, no more requests are accepted.
+    last_request: ConnectionExpiry,
     /// `None` until the client has identified itself.
     principal: Option<Principal>,
-    /// The login by SASL, until it has ended. `None` on a server without certificates, which does not identify clients.
+    /// The present or next login by SASL. `None` after one has failed, and on a server without certificates, which does
+    /// not identify clients.
     login: Option<SaslLogin>,
     /// False if the client logs in with messages that have only a length, and no header. It then begins with version 0
     /// of `SaslHandshake`. ruby-kafka, which Fluentd uses, only knows this version.
     login_has_headers: bool,
+    /// The user that has logged in.
+    user: Option<Arc<str>>,
     /// Created by the first produce request.
     produce_handler: Option<ProduceHandler>,
     /// See [`Call::disconnected`].
@@ -291,18 +311,29 @@ impl Session {
         // One future for all requests, because each new one takes a lock that all connections share.
         let mut draining = pin!(shutdown.begun());
         let mut expired = pin!(self.expiry.passed());
+        let mut overdue = pin!(self.last_request.passed());
+        let mut is_expired = false;
         let unsent = TaskTracker::new();
         loop {
+            let was_answered = unsent.is_empty();
+            let idle_max = if is_expired { QUIET_TIME } else { KAFKA_IDLE_MAX };
             let first = tokio::select! {
                 biased;
                 () = &mut draining => return Ok(End::Draining),
-                () = &mut expired => return Ok(End::Expired),
-                first = timeout(KAFKA_IDLE_MAX, self.read.read_u8()) => first,
+                () = &mut expired, if !is_expired => {
+                    is_expired = true;
+                    continue;
+                }
+                () = &mut overdue, if is_expired => return Ok(End::Expired),
+                first = timeout(idle_max, self.read.read_u8()) => first,
             };
             let first = match first {
                 Ok(Ok(first)) => first,
                 Ok(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(End::Closed),
                 Ok(Err(error)) => return Err(error.into()),
+                Err(_) if is_expired && was_answered => return Ok(End::Expired),
+                // The client may just have received an answer, and then its next request is on its way.
+                Err(_) if is_expired => continue,
                 // The client waits for an answer, for example until all members of its group have joined.
                 Err(_) if !unsent.is_empty() => continue,
                 // The client connects again when it needs to.
@@ -450,30 +481,55 @@ impl Session {
         handler.begin(call, correlation_id, body, memory).await
     }
 
-    /// Continues a login. A connection has one: after it has failed, the client has to connect again.
+    /// Continues a login. After it has succeeded, the client can log in again as the same user (KIP-368). After it has
+    /// failed, the client has to connect again.
     async fn log_in(
         &mut self,
         request: &SaslAuthenticateRequest,
     ) -> Result<SaslAuthenticateResponse, ConnectionError> {
         let mut login = self.login.take().ok_or(ConnectionError::Unauthenticated)?;
-        let (response, user) = login.authenticate(request).await;
-        if let (Some(user), Some(access)) = (user, &self.server.0.access) {
-            if let Err(limit) = self.slot.admit(&user) {
-                let reason = limit.to_string();
-                log_denial(&user, self.addr, "cluster", "connect", &reason);
-                // After this code, clients try again. After the one for a failed login, Java's clients give up.
-                return Ok(sasl::failure(ErrorCode::THROTTLING_QUOTA_EXCEEDED, reason));
-            }
-            self.principal = Some(access.principal(&user, self.addr));
-            // The former one produces with the permissions of the former principal.
-            self.produce_handler = None;
-        } else if response.error_code == ErrorCode::NONE {
-            // The client has to send another message.
+        let (mut response, account) = login.authenticate(request).await;
+        if let Some(account) = account {
+            response = match self.act_as(account) {
+                Ok(()) => SaslAuthenticateResponse { session_lifetime_ms: SESSION_LIFETIME_MS, ..response },
+                Err(failure) => failure,
+            };
+        }
+        if response.error_code == ErrorCode::NONE {
             self.login = Some(login);
         } else {
             self.principal = None;
         }
         Ok(response)
+    }
+
+    /// Serves the next requests for a user that has logged in, until it is deleted or has another password. The error is
+    /// the answer to the login.
+    fn act_as(&mut self, account: Account) -> Result<(), SaslAuthenticateResponse> {
+        self.login_has_headers = true;
+        let name = Arc::clone(&account.name);
+        match &self.user {
+            None => {}
+            Some(user) if *user == name => return Ok(()),
+            Some(user) => {
+                let reason = format!("this connection belongs to user {user:?}: open another one");
+                return Err(sasl::failure(ErrorCode::SASL_AUTHENTICATION_FAILED, reason));
+            }
+        }
+        if let Err(limit) = self.slot.admit(&name) {
+            let reason = limit.to_string();
+            log_denial(&name, self.addr, "cluster", "connect", &reason);
+            // After this code, clients try again. After the one for a failed login, Java's clients give up.
+            return Err(sasl::failure(ErrorCode::THROTTLING_QUOTA_EXCEEDED, reason));
+        }
+        let users = self.server.0.broker.users.clone();
+        let changed = async move { users.until_changed(&account).await };
+        close_when_revoked(self.close.clone(), Arc::clone(&name), self.addr, changed);
+        self.principal = self.server.0.access.as_ref().map(|access| access.principal(&name, self.addr));
+        self.user = Some(name);
+        // The former one produces with the permissions of the former principal.
+        self.produce_handler = None;
+        Ok(())
     }
 
     /// Continues a login whose messages have no headers. Returns `None` if it has failed. The only answer to that is to
@@ -606,6 +662,18 @@ mod tests {
         let mut client = send_fetch(Some(Duration::from_secs(10)), FIVE_MINUTES_MS).await;
         let read = client.stream.read(&mut [0]).await.unwrap();
         assert_eq!(read, 0, "the connection is closed without an answer");
+    }
+
+    #[tokio::test]
+    async fn old_connection_ends_in_a_moment_without_requests() {
+        let mut client = send_fetch(Some(Duration::from_secs(1)), 10_000).await;
+        // The connection reaches its maximum age while the first request waits.
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        client.stream.write_all_buf(&mut fetch(0)).await.unwrap();
+        for _ in 0..2 {
+            read_answer(&mut client.stream).await;
+        }
+        assert_eq!(client.stream.read(&mut [0]).await.unwrap(), 0);
     }
 
     /// A member can wait for longer until all others have joined.

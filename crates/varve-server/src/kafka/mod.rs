@@ -68,7 +68,7 @@ impl KafkaEndpoint {
         drop(self.server.set(server));
     }
 
-    /// Serves a connection in a task of its own, until it has the age `age_max`. A node that is still starting closes
+    /// Serves a connection in a task of its own, until its certificate expires at the age `age_max`. A node that is still starting closes
     /// it, and the client tries again.
     pub(crate) fn serve(&self, connection: Connection, caller: Caller, age_max: Option<Duration>) {
         if let Some(server) = self.server.get().filter(|_| !self.connections.is_closed()) {

@@ -1,12 +1,11 @@
 //! Logins of Kafka clients without a certificate: `SaslHandshake` and `SaslAuthenticate`.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::sleep;
 use varve_broker::access::log_denial;
-use varve_broker::users::{Login, LoginError, LoginStep, Mechanism, Users};
+use varve_broker::users::{Account, Login, LoginError, LoginStep, Mechanism, Users};
 use varve_kafka::{
     ErrorCode, SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest, SaslHandshakeResponse,
 };
@@ -14,7 +13,11 @@ use varve_kafka::{
 /// The answer to a failed login waits this long, which limits how many passwords a client can try.
 const FAILURE_DELAY: Duration = Duration::from_secs(1);
 
-/// The login of one connection, which must be encrypted. After a failure, the client has to connect again.
+/// Clients are asked to log in again on their open connection within this time (KIP-368). Those that cannot keep their
+/// connection all the same, because it ends anyway when the password is no longer valid.
+pub(super) const SESSION_LIFETIME_MS: i64 = 60 * 60 * 1000;
+
+/// The logins of one connection, which must be encrypted. After a failure, the client has to connect again.
 #[derive(Debug)]
 pub(super) struct SaslLogin {
     users: Users,
@@ -42,11 +45,11 @@ impl SaslLogin {
         SaslHandshakeResponse { error_code, mechanisms }
     }
 
-    /// Continues the login. At its end, returns the name of the user, which is a subject of the policy.
+    /// Continues the login. At its end, returns the user, whose name is a subject of the policy.
     pub(super) async fn authenticate(
         &mut self,
         request: &SaslAuthenticateRequest,
-    ) -> (SaslAuthenticateResponse, Option<Arc<str>>) {
+    ) -> (SaslAuthenticateResponse, Option<Account>) {
         let Some((mechanism, mut login)) = self.started.take() else {
             let message = "send SaslHandshake first".to_owned();
             return (failure(ErrorCode::ILLEGAL_SASL_STATE, message), None);
@@ -56,10 +59,10 @@ impl SaslLogin {
                 self.started = Some((mechanism, login));
                 return (SaslAuthenticateResponse { auth_bytes: answer.into(), ..Default::default() }, None);
             }
-            Ok(LoginStep::Done { user, answer }) => {
+            Ok(LoginStep::Done { account, answer }) => {
                 return (
                     SaslAuthenticateResponse { auth_bytes: answer.into(), ..Default::default() },
-                    Some(user),
+                    Some(account),
                 );
             }
             Err(LoginError::Protocol(reason)) => (String::new(), reason, reason),
@@ -83,6 +86,8 @@ pub(super) fn failure(error_code: ErrorCode, message: String) -> SaslAuthenticat
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use base64::Engine;
     use base64::engine::general_purpose::STANDARD as BASE64;
     use bytes::Bytes;
@@ -116,12 +121,18 @@ mod tests {
         config.bootstrap = true;
         let env = Env { disk: Arc::new(FaultyDisk::new(1)), ..Env::real() };
         let node = Node::start(env, config).await.unwrap();
-        let principal = Principal::Node { name: "node-1".into() };
-        let admin = RequestContext { principal, may_forward: true, trace: None };
         for name in ["alice", "bob"] {
-            node.broker.users.create(&admin, name, name.to_owned(), false).await.unwrap();
+            node.broker.users.create(&admin(), name, name.to_owned(), false).await.unwrap();
         }
         node
+    }
+
+    fn admin() -> RequestContext {
+        RequestContext {
+            principal: Principal::Node { name: "node-1".into() },
+            may_forward: true,
+            trace: None,
+        }
     }
 
     /// Serves the node's data to clients that log in.
@@ -170,13 +181,13 @@ mod tests {
         Box::new(client)
     }
 
-    /// Logs in as alice.
-    async fn log_in(client: &mut BoxStream) -> SaslAuthenticateResponse {
+    /// Logs in as a user whose password is its name.
+    async fn log_in(client: &mut BoxStream, user: &str) -> SaslAuthenticateResponse {
         const VERSION: i16 = 1;
         let header =
             |api: ApiKey| RequestHeader { api_key: api as i16, api_version: VERSION, ..Default::default() };
         let handshake = SaslHandshakeRequest { mechanism: "PLAIN".to_owned() };
-        let login = SaslAuthenticateRequest { auth_bytes: "\0alice\0alice".into() };
+        let login = SaslAuthenticateRequest { auth_bytes: format!("\0{user}\0{user}").into() };
         client.write_all_buf(&mut Frame::request(&header(ApiKey::SaslHandshake), &handshake)).await.unwrap();
         client.write_all_buf(&mut Frame::request(&header(ApiKey::SaslAuthenticate), &login)).await.unwrap();
         client.flush().await.unwrap();
@@ -199,7 +210,9 @@ mod tests {
     }
 
     async fn send(login: &mut SaslLogin, message: String) -> (SaslAuthenticateResponse, Option<Arc<str>>) {
-        login.authenticate(&SaslAuthenticateRequest { auth_bytes: message.into() }).await
+        let (answer, account) =
+            login.authenticate(&SaslAuthenticateRequest { auth_bytes: message.into() }).await;
+        (answer, account.map(|account| account.name))
     }
 
     async fn plain(
@@ -320,6 +333,53 @@ mod tests {
         }
     }
 
+    /// Whether the server answers a request, instead of closing the connection.
+    async fn is_served(client: &mut BoxStream) -> bool {
+        let header = RequestHeader { api_key: ApiKey::Metadata as i16, ..Default::default() };
+        client.write_all_buf(&mut Frame::request(&header, &MetadataRequest::default())).await.unwrap();
+        client.flush().await.unwrap();
+        let Ok(length) = client.read_u32().await else { return false };
+        client.read_exact(&mut vec![0; length as usize]).await.is_ok()
+    }
+
+    async fn assert_is_closed(client: &mut BoxStream) {
+        let read = tokio::time::timeout(Duration::from_secs(60), client.read_u8()).await;
+        read.expect("the connection is closed").unwrap_err();
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn connections_end_when_their_user_is_deleted_or_gets_another_password() {
+        let node = start().await;
+        let (mut port, tls) = open_tls_port(MuxLimits::default()).await;
+        let mut alice = connect_over_tls(&node, &mut port, &tls).await;
+        assert_eq!(log_in(&mut alice, "alice").await.error_code, ErrorCode::NONE);
+        let mut bob = connect_over_tls(&node, &mut port, &tls).await;
+        assert_eq!(log_in(&mut bob, "bob").await.error_code, ErrorCode::NONE);
+
+        node.broker.users.delete(&admin(), "bob").await.unwrap();
+        assert_is_closed(&mut bob).await;
+        assert!(is_served(&mut alice).await);
+        node.broker.users.create(&admin(), "alice", "new".to_owned(), true).await.unwrap();
+        assert_is_closed(&mut alice).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn client_logs_in_again_on_its_connection_as_the_same_user() {
+        let node = start().await;
+        let (mut port, tls) = open_tls_port(MuxLimits::default()).await;
+        let mut client = connect_over_tls(&node, &mut port, &tls).await;
+        for _ in 0..2 {
+            let answer = log_in(&mut client, "alice").await;
+            assert_eq!(
+                (answer.error_code, answer.session_lifetime_ms),
+                (ErrorCode::NONE, SESSION_LIFETIME_MS)
+            );
+            assert!(is_served(&mut client).await);
+        }
+        assert_eq!(log_in(&mut client, "bob").await.error_code, ErrorCode::SASL_AUTHENTICATION_FAILED);
+        assert!(!is_served(&mut client).await);
+    }
+
     /// Until then, the listener may close it to make room for others.
     #[tokio::test(flavor = "multi_thread")]
     async fn connection_without_a_certificate_is_pending_until_the_login() {
@@ -327,7 +387,7 @@ mod tests {
         let (mut port, tls) = open_tls_port(MuxLimits::default()).await;
         let mut client = connect_over_tls(&node, &mut port, &tls).await;
         assert_eq!(port.stats().open(Protocol::Http2), 0);
-        assert_eq!(log_in(&mut client).await.error_code, ErrorCode::NONE);
+        assert_eq!(log_in(&mut client, "alice").await.error_code, ErrorCode::NONE);
         assert_eq!(port.stats().open(Protocol::Http2), 1);
     }
 
@@ -337,9 +397,9 @@ mod tests {
         let limits = MuxLimits { connections_max: 2, peers_reserved: 0, ..MuxLimits::default() };
         let (mut port, tls) = open_tls_port(limits).await;
         let mut first = connect_over_tls(&node, &mut port, &tls).await;
-        assert_eq!(log_in(&mut first).await.error_code, ErrorCode::NONE);
+        assert_eq!(log_in(&mut first, "alice").await.error_code, ErrorCode::NONE);
         let mut second = connect_over_tls(&node, &mut port, &tls).await;
-        let answer = log_in(&mut second).await;
+        let answer = log_in(&mut second, "alice").await;
         assert_eq!(answer.error_code, ErrorCode::THROTTLING_QUOTA_EXCEEDED);
         let message = answer.error_message.unwrap();
         assert!(message.contains("client \"alice\" has 1 connections"), "{message}");

@@ -32,7 +32,7 @@ pub(crate) enum Caller {
     },
     /// A client.
     Client { subject: Arc<str>, addr: SocketAddr },
-    /// A node of this cluster.
+    /// A node with a certificate for this cluster. It may not have joined yet, or may have been removed.
     Node { name: Arc<str>, addr: SocketAddr },
 }
 

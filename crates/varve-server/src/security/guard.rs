@@ -17,10 +17,14 @@ use varve_broker::access::{AccessControl, log_denial, permission_denied};
 use varve_broker::error::overloaded;
 use varve_types::{ApiError, Reason};
 
-use super::{Caller, ConnectInfo};
+use super::{Caller, ConnectInfo, PeerRegistry};
 
 /// The topic of the service `log.v1.Log`.
 pub(crate) const DEFAULT_TOPIC: &str = "default";
+
+/// The requests of a node that is not a member of the cluster: it joins, or finds out that it was removed.
+const OPEN_TO_ALL_NODES: [&str; 2] =
+    ["/varve.v1.ClusterService/GetServers", "/varve.v1.ClusterService/JoinCluster"];
 
 /// The answer of a service.
 type Answer = BoxFuture<'static, Result<Response<Body>, Infallible>>;
@@ -31,11 +35,12 @@ type Answer = BoxFuture<'static, Result<Response<Body>, Infallible>>;
 pub(crate) struct Guard<S> {
     inner: S,
     access: Option<Arc<AccessControl>>,
+    nodes: PeerRegistry,
 }
 
 impl<S> Guard<S> {
-    pub(crate) fn new(inner: S, access: Option<Arc<AccessControl>>) -> Self {
-        Self { inner, access }
+    pub(crate) fn new(inner: S, access: Option<Arc<AccessControl>>, nodes: PeerRegistry) -> Self {
+        Self { inner, access, nodes }
     }
 }
 
@@ -63,7 +68,7 @@ where
         if required == Some(Requirement::Anyone) {
             return self.inner.call(request);
         }
-        let principal = match identify(&request, access, required) {
+        let principal = match identify(&request, access, &self.nodes, required) {
             Ok(principal) => principal,
             Err(error) => return Box::pin(std::future::ready(Ok(to_status(error).into_http()))),
         };
@@ -92,20 +97,28 @@ where
 fn identify(
     request: &Request<Body>,
     access: &Arc<AccessControl>,
+    nodes: &PeerRegistry,
     required: Option<Requirement>,
 ) -> Result<Principal, ApiError> {
     // Errors and logs do not contain the path of an unknown method, which can be any text.
     let path = request.uri().path();
     let method = if required.is_some() { path } else { "an unknown method" };
+    let denied = |subject: &str, addr: SocketAddr, rule: &str| {
+        log_denial(subject, addr, "cluster", method, rule);
+        let message = format!("{subject:?} may not call {method}: {rule}");
+        permission_denied(message, subject, method, "*", rule)
+    };
     match request.extensions().get::<ConnectInfo>().map(|info| &info.caller) {
         Some(Caller::Client { subject, addr }) if required == Some(Requirement::Peer) => {
-            let rule = "only nodes of this cluster may call it";
-            log_denial(subject, *addr, "cluster", method, rule);
-            let message = format!("{subject:?} may not call {method}: {rule}");
-            Err(permission_denied(message, subject, method, "*", rule))
+            Err(denied(subject, *addr, "only nodes of this cluster may call it"))
         }
         Some(Caller::Client { subject, addr }) => Ok(access.principal(subject, *addr)),
-        Some(Caller::Node { name, .. }) => Ok(Principal::Node { name: Arc::clone(name) }),
+        Some(Caller::Node { name, addr }) => {
+            if !OPEN_TO_ALL_NODES.contains(&path) {
+                nodes.check_member(name).map_err(|rule| denied(name, *addr, rule))?;
+            }
+            Ok(Principal::Node { name: Arc::clone(name) })
+        }
         Some(Caller::Unidentified { reason, addr }) => Err(unauthenticated(reason, *addr, method)),
         Some(Caller::OverLimit { reason, .. }) => Err(overloaded("connections", &**reason)),
         // A node with certificates accepts only encrypted connections.

@@ -1,13 +1,15 @@
-//! Which other nodes may use peer connections to this node, by their ids in the metadata.
+//! Which nodes belong to the cluster, according to the metadata: by their ids on peer connections, and by their names on
+//! all others.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use tokio::time::{sleep, timeout};
+use tokio::sync::SetOnce;
+use tokio::time::timeout;
 use varve_broker::access::check_node_name;
-use varve_broker::cluster::MetadataLog;
+use varve_broker::cluster::{MetadataLog, next_change};
 use varve_controller::Metadata;
 use varve_net::{PeerCheck, PeerGate};
 use varve_types::NodeId;
@@ -24,16 +26,50 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause between two checks of a node that was admitted.
 const CHECK_PAUSE: Duration = Duration::from_secs(2);
 
+const NOT_A_MEMBER: &str = "the certificate belongs to a server that is not a member of the cluster";
+
 /// The nodes of the cluster, as the metadata list them. Until the metadata are open, all nodes are unknown. A clone is
 /// another handle.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct PeerRegistry(Arc<OnceLock<MetadataLog>>);
+pub(crate) struct PeerRegistry(Arc<SetOnce<MetadataLog>>);
 
 impl PeerRegistry {
     /// Uses the metadata from now on.
     pub(crate) fn open(&self, metadata: MetadataLog) {
         // A node opens its metadata once.
         drop(self.0.set(metadata));
+    }
+
+    /// Checks that a node with this name in its certificate is a member of the cluster. The certificate of a node that was
+    /// removed, or has not joined yet, gives no rights. Until the metadata are open, this node serves none of its data,
+    /// and accepts all names.
+    ///
+    /// # Errors
+    /// The reason for the refusal.
+    pub(crate) fn check_member(&self, name: &str) -> Result<(), &'static str> {
+        match self.0.get() {
+            Some(metadata) if metadata.state().node_by_name(name).is_none() => Err(NOT_A_MEMBER),
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns the reason once a node with this name is removed from the cluster. If there is none at the time of this
+    /// call, it has to join first.
+    pub(crate) fn until_removed(&self, name: Arc<str>) -> impl Future<Output = &'static str> + use<> {
+        let registry = self.clone();
+        let mut was_member =
+            self.0.get().is_some_and(|metadata| metadata.state().node_by_name(&name).is_some());
+        async move {
+            let mut states = registry.0.wait().await.follow();
+            loop {
+                let is_member = states.borrow_and_update().node_by_name(&name).is_some();
+                if was_member && !is_member {
+                    return NOT_A_MEMBER;
+                }
+                was_member = is_member;
+                next_change(&mut states).await;
+            }
+        }
     }
 
     /// Checks the certificate of a node that this node connects to.
@@ -146,12 +182,7 @@ impl PeerGate for Gate {
 
     fn revoked(&self, node: u64) -> BoxFuture<'_, String> {
         async move {
-            let metadata = loop {
-                match self.registry.0.get() {
-                    Some(metadata) => break metadata,
-                    None => sleep(CHECK_PAUSE).await,
-                }
-            };
+            let metadata = self.registry.0.wait().await;
             let mut changes = metadata.follow();
             loop {
                 changes.borrow_and_update();
@@ -159,11 +190,7 @@ impl PeerGate for Gate {
                     Err(reason) => return reason,
                     Ok(check) => check,
                 };
-                let changed = async {
-                    if changes.changed().await.is_err() {
-                        std::future::pending::<()>().await;
-                    }
-                };
+                let changed = next_change(&mut changes);
                 match check {
                     IdCheck::Confirmed => changed.await,
                     IdCheck::Unconfirmed => drop(timeout(CHECK_PAUSE, changed).await),

@@ -43,7 +43,7 @@ pub(super) async fn certificates(
             Ok(false) => reported = ReportedError::default(),
             Ok(true) => {
                 (reported, warned_at) = (ReportedError::default(), None);
-                tracing::info!("certificates were reloaded, and apply to new connections");
+                tracing::info!("certificates were reloaded");
                 warn_about_foreign_certificate(&tls);
             }
             Err(error) => {

@@ -61,6 +61,11 @@ impl Certificates {
         self.files(self.pki.issue_client(name, EXPIRED))
     }
 
+    /// A client certificate that expires after this time.
+    pub(crate) fn expiring_client(&self, name: &str, time: Duration) -> TlsFiles {
+        self.files(self.pki.issue_client(name, Duration::from_secs(3600) - time))
+    }
+
     /// A client certificate of a CA that the servers do not trust.
     pub(crate) fn foreign_client(&self, name: &str) -> TlsFiles {
         self.files(self.other.issue_client(name, NEW))

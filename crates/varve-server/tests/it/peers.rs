@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::BoxFuture;
+use tokio::io::AsyncReadExt;
 use tokio::sync::Notify;
 use varve_api::v1;
 use varve_controller::FeatureLevel;
@@ -18,16 +19,16 @@ use varve_env::net::{BoxStream, Listener, Network, TcpNetwork};
 use varve_env::{Env, SeededEntropy};
 use varve_gossip::{MemoryNetwork, Tags};
 use varve_net::{
-    Mux, MuxLimits, NodeCheck, OpenGate, Payload, PeerClient, PeerHandler, PeerIdentity, PeerLane, Protocol,
-    TlsPeerNetwork, serve_peer,
+    Mux, MuxLimits, NodeCheck, OpenGate, Payload, PeerClient, PeerHandler, PeerIdentity, PeerLane,
+    PeerNetwork, Protocol, TlsPeerNetwork, serve_peer,
 };
 use varve_server::{Discovery, Node, NodeConfig};
 use varve_tls::{ServerTls, ServerTlsSettings, TlsFiles, TlsVersion};
 use varve_types::Reason;
 
 use crate::certificates::{Certificates, connect};
-use crate::security::{addr, cluster, log, start_secured};
-use crate::support::{TOPIC, config, env_on, refused, values, within};
+use crate::security::{addr, assert_stream_breaks, cluster, log, start_secured, start_with_revocation_list};
+use crate::support::{TOPIC, config, env_on, refused, stream_from, values, within};
 use crate::test_cluster::until;
 
 /// A peer client of node 2 with this certificate.
@@ -106,6 +107,53 @@ async fn decommissioned_node_is_rejected_with_the_reason() {
         refusal_after_reconnect.contains("node 2 was removed from the cluster"),
         "{refusal_after_reconnect}"
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn decommissioned_node_loses_its_rights_as_a_client() {
+    let certificates = Certificates::new();
+    let node = start_secured(&certificates).await;
+    within(log(&node, certificates.client("root")).await.produce(values(&["one"]))).await.unwrap();
+    let files = certificates.node("node-2");
+    // The connection is older than the membership.
+    let mut reader = log(&node, files.clone()).await;
+    let id = join_as(&node, files.clone(), "node-2", "127.0.0.1:1").await;
+    let stream = within(reader.consume_stream(stream_from(0))).await.unwrap().into_inner();
+
+    let mut root = cluster(&node, certificates.client("root")).await;
+    within(root.decommission_server(v1::DecommissionServerRequest { id, cancel: false })).await.unwrap();
+    assert_stream_breaks(stream).await;
+    let deletion = v1::DeleteTopicRequest { name: TOPIC.to_owned() };
+    let error =
+        refused(within(cluster(&node, files).await.delete_topic(deletion)).await, Reason::PermissionDenied);
+    assert!(error.message.contains("not a member of the cluster"), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn revoked_node_loses_its_open_connections_in_both_directions() {
+    let certificates = Certificates::new();
+    let node = start_with_revocation_list(&certificates).await;
+    let files = certificates.node("node-2");
+    let listener = TcpNetwork.bind("127.0.0.1:0".parse().unwrap()).await.unwrap();
+    let tls: (_, NodeCheck) = (peer_tls(files.clone()), Arc::new(|_| true));
+    let mux = Mux::start(listener, MuxLimits::default(), Some(tls)).unwrap();
+    join_as(&node, files.clone(), "node-2", &mux.local_addr().to_string()).await;
+    let to_node = as_node_2(&node, files.clone());
+    send_as_node_2(&to_node, &node).await.unwrap();
+    // A connection with the TLS configuration of a node, on which nothing else would end a read.
+    let crl = Some(certificates.path("crl.pem"));
+    let own = certificates.node("node-3");
+    let settings = ServerTlsSettings { server: own.clone(), peer: own, crl, min_version: TlsVersion::Tls13 };
+    let tls = ServerTls::open(settings).unwrap();
+    let network = TlsPeerNetwork::new(Arc::new(TcpNetwork), tls.clone(), Arc::new(|_, _| Ok(())), None);
+    let mut to_revoked = within(network.connect_to(2, mux.local_addr().to_string())).await.unwrap();
+
+    certificates.revoke(&files);
+    node.reload();
+    until(async || (send_as_node_2(&to_node, &node).await.is_err(), "the requests of node 2 fail")).await;
+    assert!(tls.reload_if_changed(|_| Ok(())).unwrap());
+    let error = within(to_revoked.read_u8()).await.unwrap_err().to_string();
+    assert!(error.contains("it was revoked"), "{error}");
 }
 
 /// Signals when it gets a request, and never answers.
@@ -288,7 +336,7 @@ impl Network for Counting {
     }
 }
 
-/// Connections are closed at a maximum age, so that certificates are checked again.
+/// Connections are closed at a maximum age, so that nodes use their renewed certificates.
 #[tokio::test(flavor = "multi_thread")]
 async fn replication_continues_while_peer_connections_expire() {
     let certificates = Certificates::new();

@@ -42,6 +42,24 @@ pub(crate) async fn start_secured(certificates: &Certificates) -> Node {
     within(Node::start(env_on(&FaultyDisk::new(1)), settings)).await.unwrap()
 }
 
+/// Starts a node with a revocation list, which [`Certificates::revoke`] replaces.
+pub(crate) async fn start_with_revocation_list(certificates: &Certificates) -> Node {
+    let mut security = certificates.security("node-1");
+    security.tls.crl = Some(certificates.revoke(&certificates.client("someone")));
+    let settings = NodeConfig { security: Some(security), ..config() };
+    within(Node::start(env_on(&FaultyDisk::new(1)), settings)).await.unwrap()
+}
+
+/// Returns once the connection of a stream was closed.
+pub(crate) async fn assert_stream_breaks(mut stream: Streaming<v1::ConsumeStreamResponse>) {
+    within(async {
+        while let Ok(message) = stream.message().await {
+            message.expect("the stream has no end");
+        }
+    })
+    .await;
+}
+
 pub(crate) fn addr(node: &Node) -> String {
     node.rpc_addr().to_string()
 }
@@ -138,8 +156,13 @@ async fn every_rpc_requires_its_permission() {
     let unknown = within(connect_with(&addr(&node), anonymous)).await.unwrap();
     let nobody = within(connect(&addr(&node), certificates.client("nobody"))).await.unwrap();
     let root = within(connect(&addr(&node), certificates.client("root"))).await.unwrap();
-    let peer = within(connect(&addr(&node), certificates.node("node-2"))).await.unwrap();
+    let peer = within(connect(&addr(&node), certificates.node("node-1"))).await.unwrap();
+    let outsider = within(connect(&addr(&node), certificates.node("node-2"))).await.unwrap();
     for rule in RPCS {
+        // A node that is not a member can only ask for the servers, and join with its own name.
+        let is_open =
+            rule.requirement == Requirement::Anyone || rule.method == "varve.v1.ClusterService/GetServers";
+        assert_eq!(code_of(&outsider, rule.method).await != Code::PermissionDenied, is_open, "{rule:?}");
         // An authorized request succeeds, or fails because it is empty.
         let is_authorized = |code: Code| !matches!(code, Code::Unauthenticated | Code::PermissionDenied);
         let (unknown, nobody) = (code_of(&unknown, rule.method).await, code_of(&nobody, rule.method).await);
@@ -168,14 +191,14 @@ async fn every_rpc_requires_its_permission() {
             "{rule:?}: {peer}"
         );
     }
-    let mut peer = ClusterServiceClient::new(peer);
+    let mut outsider = ClusterServiceClient::new(outsider);
     let itself = v1::JoinClusterRequest {
         name: "node-2".to_owned(),
         rpc_addr: "127.0.0.1:1".to_owned(),
         feature_level: FeatureLevel::SUPPORTED.get(),
         ..Default::default()
     };
-    within(peer.join_cluster(itself)).await.unwrap();
+    within(outsider.join_cluster(itself)).await.unwrap();
     assert_eq!(code_of(&unknown, "varve.v1.LogService/NoSuchCall").await, Code::Unauthenticated);
     assert_eq!(code_of(&root, "varve.v1.LogService/NoSuchCall").await, Code::Unimplemented);
 }
@@ -819,23 +842,32 @@ async fn tls_handshake_may_take_longer_than_the_detection_of_the_protocol() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn old_connections_are_closed_and_certificates_checked_again() {
+async fn revoked_certificate_ends_its_open_streams_and_no_others() {
     let certificates = Certificates::new();
-    let mut settings = config();
-    let mut security = certificates.security("node-1");
-    security.connection_age_max = Duration::from_millis(300);
-    security.tls.crl = Some(certificates.revoke(&certificates.client("someone")));
-    settings.security = Some(security);
-    let node = within(Node::start(env_on(&FaultyDisk::new(1)), settings)).await.unwrap();
-    let files = certificates.client("root");
-    let mut client = cluster(&node, files.clone()).await;
-    within(client.get_servers(v1::GetServersRequest {})).await.unwrap();
+    let node = start_with_revocation_list(&certificates).await;
+    let mut root = log(&node, certificates.client("root")).await;
+    within(root.produce(values(&["one"]))).await.unwrap();
+    let files = certificates.client("reader");
+    let mut reader = log(&node, files.clone()).await;
+    let revoked = within(reader.consume_stream(stream_from(0))).await.unwrap().into_inner();
+    let mut other = within(root.consume_stream(stream_from(1))).await.unwrap().into_inner();
+
     certificates.revoke(&files);
     node.reload();
-    // The open connection works for a while. The next one is rejected.
+    assert_stream_breaks(revoked).await;
+    within(reader.consume_stream(stream_from(0))).await.unwrap_err();
+    within(root.produce(values(&["two"]))).await.unwrap();
+    while within(other.message()).await.unwrap().unwrap().batch.is_none() {}
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn connection_accepts_no_calls_after_its_certificate_has_expired() {
+    let certificates = Certificates::new();
+    let node = start_secured(&certificates).await;
+    let mut client = cluster(&node, certificates.expiring_client("root", Duration::from_secs(5))).await;
     until(async || {
         let called = client.get_servers(v1::GetServersRequest {}).await;
-        (called.is_err(), "the revoked certificate is rejected")
+        (called.is_err(), "the expired certificate is rejected")
     })
     .await;
 }

@@ -48,7 +48,7 @@ pub(crate) enum UserCommand {
     Create(CreateArgs),
     /// List all users
     List(ListArgs),
-    /// Delete a user. Its open connections end within the connection-age-max of the servers
+    /// Delete a user, and close its connections
     Delete(DeleteArgs),
 }
 
@@ -64,7 +64,7 @@ pub(crate) struct CreateArgs {
     /// Generate a password, and print it to standard output
     #[arg(long)]
     generate: bool,
-    /// Change the password if the user exists
+    /// Change the password if the user exists, and close its connections
     #[arg(long)]
     replace: bool,
     #[command(flatten)]

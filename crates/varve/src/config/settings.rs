@@ -154,8 +154,8 @@ pub(crate) struct SecuritySettings {
     /// Casbin model for the policy [default: a model with roles, prefixes and deny rules]
     #[arg(long, value_name = "FILE")]
     pub(crate) acl_model_file: Option<PathBuf>,
-    /// Close client connections at this age (at least 10s) or up to a fifth earlier, so that clients show their
-    /// certificates again
+    /// Replace connections of gRPC clients and nodes at this age (at least 10s) or a little earlier, so that both sides
+    /// show their current certificates
     #[arg(long, value_name = "TIME", default_value = "1h", value_parser = at_least(CONNECTION_AGE_MIN))]
     pub(crate) connection_age_max: Duration,
     /// Allow a server without TLS to listen on other addresses than loopback. Everyone who can connect can then read,
