@@ -1,5 +1,9 @@
 //! The server's side of a login by SASL (RFC 4422).
 
+use std::net::{IpAddr, SocketAddr};
+
+use varve_net::host_of;
+
 use super::scram::{ClientFirst, ScramError, ScramExchange, ScramHash};
 use super::{Account, Users};
 use crate::boxed;
@@ -41,6 +45,7 @@ impl Mechanism {
 #[derive(Debug)]
 pub struct Login {
     users: Users,
+    host: IpAddr,
     state: State,
 }
 
@@ -81,17 +86,20 @@ pub enum LoginError {
         user: String,
         /// Whether the user exists. For the audit log: the client must not learn it.
         exists: bool,
+        /// The failed logins in a row with this name from this host. For the audit log too.
+        failures: u32,
     },
 }
 
 impl Login {
-    /// A login that has not begun.
+    /// A login of the client at `addr` that has not begun.
     #[must_use]
-    pub fn new(users: Users, mechanism: Mechanism) -> Self {
-        Self { users, state: State::Start(mechanism) }
+    pub fn new(users: Users, mechanism: Mechanism, addr: SocketAddr) -> Self {
+        Self { users, host: host_of(addr), state: State::Start(mechanism) }
     }
 
-    /// Handles the next message of the client. After an error the login has ended.
+    /// Handles the next message of the client. After an error the login has ended. After wrong passwords for
+    /// the same user from the same host, this waits before it checks another one.
     ///
     /// # Errors
     /// If the client does not know the password, or does not follow the protocol.
@@ -111,7 +119,7 @@ impl Login {
                     Err(ScramError::WrongPassword) => None,
                     Err(ScramError::Message(reason)) => return Err(LoginError::Protocol(reason)),
                 };
-                self.finish(account, proof)
+                self.finish(account, async { proof }).await
             }
             State::Ended => Err(LoginError::Protocol("the login has ended")),
         }
@@ -129,19 +137,24 @@ impl Login {
         let (user, password) = parse_plain(message).map_err(LoginError::Protocol)?;
         let password = password.to_owned();
         let (account, verifier) = self.users.account(ScramHash::Sha256, user);
-        let is_right = self.users.run_hashing(move || verifier.is_password(&password)).await;
-        self.finish(account, is_right.then(String::new))
+        let is_right = self.users.run_hashing(move || verifier.is_password(&password));
+        self.finish(account, async { is_right.await.then(String::new) }).await
     }
 
-    /// Ends the login. `answer` is the last answer, or `None` if the password is wrong.
-    fn finish(&self, account: Account, answer: Option<String>) -> Result<LoginStep, LoginError> {
-        let state = self.users.view.state();
+    /// Ends the login. `check` returns the last answer, or `None` if the password is wrong.
+    async fn finish(
+        &self,
+        account: Account,
+        check: impl Future<Output = Option<String>>,
+    ) -> Result<LoginStep, LoginError> {
+        let Users { view, throttle, .. } = &self.users;
         // A client can wait for minutes before it sends its proof. The password may have changed meanwhile.
-        match answer.filter(|_| account.change_in(&state).is_none()) {
-            Some(answer) => Ok(LoginStep::Done { account, answer }),
-            None => {
-                let exists = state.user(&account.name).is_some();
-                Err(LoginError::Credentials { user: account.name.to_string(), exists })
+        let check = async { check.await.filter(|_| account.change_in(&view.state()).is_none()) };
+        match throttle.check(self.host, &account.name, check).await {
+            Ok(answer) => Ok(LoginStep::Done { account, answer }),
+            Err(failures) => {
+                let exists = view.state().user(&account.name).is_some();
+                Err(LoginError::Credentials { user: account.name.to_string(), exists, failures })
             }
         }
     }

@@ -1,10 +1,12 @@
 //! Users with passwords, for clients without a certificate.
 //!
 //! The cluster's metadata has a SCRAM verifier of each password, never the password. [`Users`] creates and deletes
-//! users, and [`Login`] is the server's side of a login by SASL. `scram` is SCRAM itself, without I/O.
+//! users, and [`Login`] is the server's side of a login by SASL. `scram` is SCRAM itself, without I/O, and
+//! `throttle` delays logins after wrong passwords.
 
 mod login;
 mod scram;
+mod throttle;
 
 pub use login::{Login, LoginError, LoginStep, Mechanism};
 
@@ -17,6 +19,7 @@ use varve_env::Env;
 use varve_types::{ApiError, Reason, Timestamp};
 
 use self::scram::{ScramHash, Verifier};
+use self::throttle::Throttle;
 use crate::access::{Principal, RequestContext};
 use crate::boxed;
 use crate::cluster::{ClusterView, next_change};
@@ -33,6 +36,7 @@ pub struct Users {
     env: Env,
     view: ClusterView,
     hashing: Arc<Semaphore>,
+    throttle: Arc<Throttle>,
 }
 
 /// A user with the password that it had when a client logged in.
@@ -57,7 +61,12 @@ impl Account {
 
 impl Users {
     pub(crate) fn new(env: Env, view: ClusterView) -> Self {
-        Self { env, view, hashing: Arc::new(Semaphore::new(PASSWORD_HASHES_AT_ONCE)) }
+        Self {
+            env,
+            view,
+            hashing: Arc::new(Semaphore::new(PASSWORD_HASHES_AT_ONCE)),
+            throttle: Arc::default(),
+        }
     }
 
     /// Creates a user, or gives an existing one another password if `replace` is set. The caller must have authorized

@@ -10,7 +10,7 @@ use varve_kafka::{
     ErrorCode, SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest, SaslHandshakeResponse,
 };
 
-/// The answer to a failed login waits this long, which limits how many passwords a client can try.
+/// The answer to a failed login waits this long, so that a client with a wrong password does not connect again at once.
 const FAILURE_DELAY: Duration = Duration::from_secs(1);
 
 /// Clients are asked to log in again on their open connection within this time (KIP-368). Those that cannot keep their
@@ -37,7 +37,7 @@ impl SaslLogin {
             (Some(_), _) => ErrorCode::ILLEGAL_SASL_STATE,
             (None, None) => ErrorCode::UNSUPPORTED_SASL_MECHANISM,
             (None, Some(mechanism)) => {
-                self.started = Some((mechanism, Login::new(self.users.clone(), mechanism)));
+                self.started = Some((mechanism, Login::new(self.users.clone(), mechanism, self.peer_addr)));
                 ErrorCode::NONE
             }
         };
@@ -65,15 +65,16 @@ impl SaslLogin {
                     Some(account),
                 );
             }
-            Err(LoginError::Protocol(reason)) => (String::new(), reason, reason),
-            Err(LoginError::Credentials { user, exists }) => {
+            Err(LoginError::Protocol(reason)) => (String::new(), reason.to_owned(), reason),
+            Err(LoginError::Credentials { user, exists, failures }) => {
                 let reason = if exists { "the password is wrong" } else { "the user does not exist" };
+                let reason = format!("{reason} (failure {failures} in a row from this host)");
                 (user, reason, "the user does not exist, or the password is wrong")
             }
         };
         // A failed login has no subject, so the log limits its messages by address.
         let action = format!("login by {}", mechanism.name());
-        log_denial("", self.peer_addr, &user, &action, reason);
+        log_denial("", self.peer_addr, &user, &action, &reason);
         sleep(FAILURE_DELAY).await;
         (failure(ErrorCode::SASL_AUTHENTICATION_FAILED, format!("the {action} failed: {message}")), None)
     }
