@@ -11,7 +11,7 @@ use tonic::body::Body;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 use tower::Service;
-use varve_api::headers::{CLUSTER, FORWARD, FORWARD_NEVER};
+use varve_api::headers::{CLUSTER, DESCRIBE_ONLY, FORWARD, FORWARD_NEVER};
 use varve_api::with_end_callback;
 use varve_telemetry::{KeyValue, Span, SpanKind, Spans, TraceContext};
 
@@ -23,6 +23,7 @@ pub(crate) struct CallChannel {
     cluster_id: Option<HeaderValue>,
     /// Whether the server may forward the call to another server.
     may_forward: bool,
+    describe_only: bool,
     spans: Spans,
     received_frames: Option<ReceivedFrames>,
 }
@@ -30,7 +31,7 @@ pub(crate) struct CallChannel {
 impl CallChannel {
     /// For a call that any server accepts, and forwards if necessary.
     pub(crate) fn new(channel: Channel, cluster_id: Option<HeaderValue>, spans: Spans) -> Self {
-        Self { channel, cluster_id, may_forward: true, spans, received_frames: None }
+        Self { channel, cluster_id, may_forward: true, describe_only: false, spans, received_frames: None }
     }
 
     /// For a call that servers of other clusters accept, too.
@@ -41,6 +42,11 @@ impl CallChannel {
     /// Makes a server that cannot serve the call return an error, so that the client learns the right server.
     pub(crate) fn without_forwarding(self) -> Self {
         Self { may_forward: false, ..self }
+    }
+
+    /// Makes the server refuse the call if it needs another permission than `describe`.
+    pub(crate) fn describe_only(self, describe_only: bool) -> Self {
+        Self { describe_only, ..self }
     }
 
     /// Counts the frames of the response body in `received`.
@@ -83,6 +89,11 @@ impl Service<Request<Body>> for CallChannel {
         if !self.may_forward {
             let name = HeaderName::from_static(FORWARD);
             request.headers_mut().insert(name, HeaderValue::from_static(FORWARD_NEVER));
+        }
+        if self.describe_only {
+            request
+                .headers_mut()
+                .insert(HeaderName::from_static(DESCRIBE_ONLY), HeaderValue::from_static("true"));
         }
         let answer = call_with_span(&mut self.channel, &self.spans, request);
         match self.received_frames.clone() {

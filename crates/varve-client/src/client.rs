@@ -579,7 +579,8 @@ where
     F: FnOnce(CallChannel) -> Fut,
     Fut: Future<Output = Result<Response<T>, Status>>,
 {
-    let channel = CallChannel::new(channel, resolver.cluster_id(), resolver.spans());
+    let channel = CallChannel::new(channel, resolver.cluster_id(), resolver.spans())
+        .describe_only(resolver.is_describe_only());
     let answer = match tokio::time::timeout(timeout, call(channel)).await {
         Ok(answer) => answer.map_err(|status| resolver.call_error(addr, &status)),
         Err(_) => Err(ApiError::new(

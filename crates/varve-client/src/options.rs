@@ -37,6 +37,7 @@ pub struct ClientBuilder {
     pub(crate) lookup: Option<Arc<dyn Lookup>>,
     /// If absent, connections are plaintext.
     pub(crate) tls: Option<ClientTls>,
+    pub(crate) describe_only: bool,
     pub(crate) env: Env,
     pub(crate) on_retry: RetryObserver,
 }
@@ -71,6 +72,7 @@ impl ClientBuilder {
             rack: None,
             lookup: Some(Arc::new(SystemLookup)),
             tls: None,
+            describe_only: false,
             env: Env::real(),
             on_retry: RetryObserver::default(),
         }
@@ -152,6 +154,15 @@ impl ClientBuilder {
             Some(settings) => Ok(self.tls(ClientTls::open(settings)?)),
             None => Ok(self),
         }
+    }
+
+    /// Makes servers refuse all calls that need another permission than `describe`. This is for a client that may
+    /// otherwise do everything, because it has the certificate of a server, or the servers have no certificates. It has
+    /// no effect with the certificate of a client: limit that in the policy.
+    #[must_use]
+    pub fn describe_only(mut self) -> Self {
+        self.describe_only = true;
+        self
     }
 
     /// Sets the environment, which a simulation replaces. The client uses its clock, entropy and network. The

@@ -222,6 +222,11 @@ impl Resolver {
         self.state().is_seed(addr)
     }
 
+    /// See [`ClientBuilder::describe_only`].
+    pub(crate) fn is_describe_only(&self) -> bool {
+        self.options.describe_only
+    }
+
     /// Records the spans of calls.
     pub(crate) fn spans(&self) -> Spans {
         self.options.env.telemetry.spans.clone()

@@ -48,7 +48,8 @@ impl OpsConsole {
                 Some(opened.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?)
             }
         };
-        let builder = client_builder(tls).call_timeout(CALL_TIMEOUT);
+        // Everyone who reaches the address can open the pages, so they must not have the rights of this node.
+        let builder = client_builder(tls).describe_only().call_timeout(CALL_TIMEOUT);
         let connected = builder.connect(&format!("varve://{address}")).await;
         let client = connected.map_err(|error| error.to_string())?;
         let settings = Settings { target: address.clone(), ..Settings::default() };

@@ -2,19 +2,21 @@
 //! is read.
 
 use std::convert::Infallible;
-use std::net::SocketAddr;
-use std::sync::Arc;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::sync::{Arc, LazyLock};
 use std::task::{Context, Poll};
 
 use futures::future::BoxFuture;
 use tonic::body::Body;
 use tonic::codegen::Service;
 use tonic::codegen::http::{Request, Response};
+use varve_api::headers::DESCRIBE_ONLY;
 use varve_api::status::to_status;
-use varve_authz::{Object, Requirement, RpcObject, rpc_rule};
+use varve_authz::{Authorizer, Model, Object, Policy, Requirement, RpcObject, rpc_rule};
 use varve_broker::Principal;
 use varve_broker::access::{AccessControl, log_denial, permission_denied};
 use varve_broker::error::overloaded;
+use varve_telemetry::Telemetry;
 use varve_types::{ApiError, Reason};
 
 use super::{Caller, ConnectInfo, PeerRegistry};
@@ -25,6 +27,20 @@ pub(crate) const DEFAULT_TOPIC: &str = "default";
 /// The requests of a node that is not a member of the cluster: it joins, or finds out that it was removed.
 const OPEN_TO_ALL_NODES: [&str; 2] =
     ["/varve.v1.ClusterService/GetServers", "/varve.v1.ClusterService/JoinCluster"];
+
+/// The subject of requests with the header [`DESCRIBE_ONLY`], such as those of the console at `ops-addr`. No certificate
+/// or user can have this name.
+const OBSERVER: &str = "varve://observer";
+
+/// The built-in policy of [`OBSERVER`].
+static OBSERVER_ACCESS: LazyLock<Arc<AccessControl>> = LazyLock::new(|| {
+    let policy = Policy::parse(Model::default(), "the built-in policy", "p, *, *, describe\n");
+    let authorizer = Authorizer::new(policy.expect("the rule is valid"));
+    Arc::new(AccessControl::new(authorizer, &Telemetry::off()))
+});
+
+/// Stands for the address of a caller in the audit log.
+const UNKNOWN_ADDR: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
 
 /// The answer of a service.
 type Answer = BoxFuture<'static, Result<Response<Body>, Infallible>>;
@@ -60,15 +76,24 @@ where
     }
 
     fn call(&mut self, mut request: Request<Body>) -> Answer {
-        let Some(access) = &self.access else {
+        let describe_only = request.headers().contains_key(DESCRIBE_ONLY);
+        if self.access.is_none() && !describe_only {
             request.extensions_mut().insert(Principal::Anonymous);
             return self.inner.call(request);
-        };
+        }
         let required = rpc_rule(request.uri().path()).map(|rpc| rpc.requirement);
         if required == Some(Requirement::Anyone) {
             return self.inner.call(request);
         }
-        let principal = match identify(&request, access, &self.nodes, required) {
+        let identified = match &self.access {
+            Some(access) => identify(&request, access, &self.nodes, required),
+            None => Ok(Principal::Anonymous),
+        };
+        let principal = match identified {
+            Ok(Principal::Anonymous | Principal::Node { .. }) if describe_only => {
+                let addr = request.extensions().get::<ConnectInfo>().map(|info| info.caller.addr());
+                OBSERVER_ACCESS.principal(&OBSERVER.into(), addr.unwrap_or(UNKNOWN_ADDR))
+            }
             Ok(principal) => principal,
             Err(error) => return Box::pin(std::future::ready(Ok(to_status(error).into_http()))),
         };
@@ -123,8 +148,7 @@ fn identify(
         Some(Caller::OverLimit { reason, .. }) => Err(overloaded("connections", &**reason)),
         // A node with certificates accepts only encrypted connections.
         Some(Caller::Anonymous { .. }) | None => {
-            let addr = SocketAddr::from(([0, 0, 0, 0], 0));
-            Err(unauthenticated("the connection is not encrypted", addr, method))
+            Err(unauthenticated("the connection is not encrypted", UNKNOWN_ADDR, method))
         }
     }
 }
@@ -146,7 +170,7 @@ fn unauthenticated(reason: &str, addr: SocketAddr, method: &str) -> ApiError {
 
 #[cfg(test)]
 mod tests {
-    use varve_authz::{Action, Authorizer, Model, Policy};
+    use varve_authz::Action;
     use varve_exporter::testing::readable_metrics;
 
     use super::*;

@@ -229,6 +229,29 @@ async fn every_rpc_requires_only_its_own_action() {
     }
 }
 
+/// This is how the console at `ops-addr` connects.
+#[tokio::test(flavor = "multi_thread")]
+async fn node_can_limit_itself_to_describing() {
+    let certificates = Certificates::new();
+    let node = start_secured(&certificates).await;
+    within(log(&node, certificates.client("root")).await.produce(values(&["one"]))).await.unwrap();
+    let connect = async |files| {
+        let builder = Client::builder().tls(client_tls(files)).describe_only();
+        within(builder.connect(&addr(&node))).await.unwrap()
+    };
+    let console = connect(certificates.node("node-1")).await;
+    for object in [TOPIC, "group:billing", "*"] {
+        let decisions = within(console.check_access("", object)).await.unwrap().decisions;
+        let allowed = decisions.iter().filter(|decision| decision.allowed);
+        assert_eq!(allowed.map(|decision| decision.action.as_str()).collect::<Vec<_>>(), ["describe"]);
+    }
+    within(console.describe_topic(TOPIC)).await.unwrap();
+    let error = within(console.delete_topic(TOPIC)).await.unwrap_err().to_string();
+    assert!(error.contains("may not delete"), "{error}");
+    // A client gains nothing by it.
+    within(connect(certificates.client("nobody")).await.describe_topic(TOPIC)).await.unwrap_err();
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn clients_can_ask_what_they_may_do() {
     let certificates = Certificates::new();
