@@ -228,11 +228,7 @@ mod tests {
         let (_, parsed) = CertificateRevocationList::from_der(&block.contents).unwrap();
         assert_eq!(u64::try_from(parsed.crl_number().unwrap()), Ok(2));
         let until = parsed.next_update().unwrap().timestamp();
-        assert_eq!(
-            until,
-            1_800_000_000 + 30 * 86_400,
-            "lists expire, so that old ones are not valid forever"
-        );
+        assert_eq!(until, 1_800_000_000 + 10_958 * 86_400, "a list outlives its CA");
         let serials: Vec<_> = parsed.iter_revoked_certificates().map(|entry| entry.raw_serial()).collect();
         let serial = |der: &[u8]| parse(der).unwrap().raw_serial().to_vec();
         assert_eq!(serials, [serial(&alice), serial(&bob)]);

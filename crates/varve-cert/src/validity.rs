@@ -10,6 +10,9 @@ const BACKDATE: Duration = Duration::from_secs(5 * 60);
 const HOUR: Duration = Duration::from_secs(60 * 60);
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
+/// Longest validity of a CA: thirty years.
+const AUTHORITY_MAX: Duration = days(10_958);
+
 /// A validity period from the time of creation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Validity(Duration);
@@ -28,8 +31,9 @@ impl Validity {
     pub const AUTHORITY: Self = Self(days(3652));
     /// One year, for other certificates.
     pub const CERTIFICATE: Self = Self(days(365));
-    /// Thirty days, for a revocation list. Once it has expired, servers reject all certificates of its CA.
-    pub const REVOCATIONS: Self = Self(days(30));
+    /// Thirty years, for a revocation list, so that it outlives its CA. Once a list has expired, servers reject all
+    /// certificates of its CA.
+    pub const REVOCATIONS: Self = Self(AUTHORITY_MAX);
 
     /// For a CA: one day to thirty years.
     ///
@@ -37,7 +41,7 @@ impl Validity {
     ///
     /// If it is out of this range.
     pub fn of_authority(time: Duration) -> Result<Self, InvalidValidity> {
-        Self::within("a CA", time, DAY, days(10_958))
+        Self::within("a CA", time, DAY, AUTHORITY_MAX)
     }
 
     /// For a certificate: one hour to five years.
@@ -49,13 +53,13 @@ impl Validity {
         Self::within("a certificate", time, HOUR, days(1826))
     }
 
-    /// For a revocation list: one hour to one year.
+    /// For a revocation list: one hour to thirty years.
     ///
     /// # Errors
     ///
     /// If it is out of this range.
     pub fn of_revocations(time: Duration) -> Result<Self, InvalidValidity> {
-        Self::within("a revocation list", time, HOUR, days(366))
+        Self::within("a revocation list", time, HOUR, AUTHORITY_MAX)
     }
 
     fn within(
@@ -96,12 +100,12 @@ mod tests {
     fn validity_is_limited() {
         assert_eq!(Validity::of_certificate(days(365)), Ok(Validity::CERTIFICATE));
         assert_eq!(Validity::of_authority(days(3652)), Ok(Validity::AUTHORITY));
-        assert_eq!(Validity::of_revocations(days(30)), Ok(Validity::REVOCATIONS));
+        Validity::of_authority(Validity::REVOCATIONS.0 + DAY).expect_err("no CA outlives a list");
         let error = Validity::of_certificate(days(9999)).unwrap_err().to_string();
         assert_eq!(error, "the validity of a certificate must be between 1h and 1826d");
         Validity::of_certificate(Duration::from_secs(3599)).unwrap_err();
         Validity::of_authority(HOUR).unwrap_err();
-        Validity::of_revocations(days(367)).unwrap_err();
+        Validity::of_revocations(days(11_000)).unwrap_err();
     }
 
     #[test]

@@ -51,10 +51,10 @@ client needs.";
 const REVOKE_EXAMPLES: &str = "\
 Examples:
   varve cert revoke --dir certs certs/alice.pem
-  varve cert revoke --dir certs --valid 90d       renew the list";
+  varve cert revoke --dir certs                   write the list, even if it is empty";
 const REVOKE_NOTES: &str = "\
-Writes the revocation list crl.pem, for all servers. Servers reject all certificates of the CA after the list expires: renew it \
-before, without a FILE if there is nothing to revoke.";
+Writes the revocation list crl.pem, for all servers. By default, it outlives the CA. With --valid, renew it \
+in time, without a FILE if there is nothing to revoke: servers reject all certificates of the CA after the list expires.";
 
 /// Commands for certificates.
 #[derive(Debug, Subcommand)]
@@ -133,12 +133,12 @@ pub(crate) struct IssueArgs {
 #[derive(Debug, Args)]
 #[command(before_help = REVOKE_EXAMPLES, after_help = REVOKE_NOTES)]
 pub(crate) struct RevokeArgs {
-    /// Certificates to revoke [default: none, only renew the list]
+    /// Certificates to revoke [default: none, only write the list]
     #[arg(value_name = "FILE")]
     files: Vec<PathBuf>,
     #[command(flatten)]
     dir: DirArg,
-    /// Validity of the revocation list [default: 30d]
+    /// Validity of the revocation list [default: 30 years]
     #[arg(long, value_name = "TIME", value_parser = revocations_validity)]
     valid: Option<Validity>,
 }
