@@ -106,6 +106,7 @@ pub const RPCS: &[RpcRule] = &[
     allowed("varve.v1.DebugService/Collect", Action::Admin, RpcObject::Cluster),
     allowed("varve.v1.DebugService/Profile", Action::Admin, RpcObject::Cluster),
     allowed("varve.v1.DebugService/GetTrace", Action::Admin, RpcObject::Cluster),
+    allowed("varve.v1.DebugService/GetHistory", Action::Describe, RpcObject::Cluster),
     allowed("log.v1.Log/Produce", Action::Produce, RpcObject::DefaultTopic),
     allowed("log.v1.Log/Consume", Action::Consume, RpcObject::DefaultTopic),
     allowed("log.v1.Log/ConsumeStream", Action::Consume, RpcObject::DefaultTopic).long_lived(),

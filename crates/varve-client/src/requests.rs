@@ -558,6 +558,17 @@ impl Client {
         Ok(self.attempt(&addr, self.attempt_timeout(), read_metrics).await?.0)
     }
 
+    /// Returns the activity of the server at `addr` (HOST:PORT) in the last hour, with the lag of a consumer group
+    /// unless `group` is empty.
+    ///
+    /// # Errors
+    /// `PERMISSION_DENIED`, or as for any call. The call is not retried.
+    pub async fn history(&self, addr: &str, group: &str) -> Result<v1::GetHistoryResponse, ClientError> {
+        let request = v1::GetHistoryRequest { group: group.to_owned() };
+        let call = |mut debug: DebugClient| async move { debug.get_history(request).await };
+        self.debug_call(addr, self.attempt_timeout(), call).await
+    }
+
     /// Changes the log filter of the server at `addr` (HOST:PORT) until it restarts. An empty filter changes
     /// nothing.
     ///

@@ -31,7 +31,7 @@ use crate::kafka::{self, KafkaEndpoint, KafkaServer};
 use crate::limits::{CLOSE_TIMEOUT, HAND_OVER_TIMEOUT, UNREAD_RESPONSE_BYTES_MAX};
 use crate::listener::{Listener, PeerEndpoint, PeerServer};
 use crate::security::{PeerRegistry, Security};
-use crate::telemetry::{self, RpcMetrics, SpaceWatch, StartupSources};
+use crate::telemetry::{self, History, RpcMetrics, SpaceWatch, StartupSources};
 use crate::{Discovery, NodeConfig};
 
 /// A running node.
@@ -61,6 +61,7 @@ struct FrontEnd {
     health: NodeHealth,
     health_api: HealthApi,
     metrics: RpcMetrics,
+    space: SpaceWatch,
     pages: Pages,
     /// Notifies requests in progress that the node is about to stop.
     shutdown: Shutdown,
@@ -186,6 +187,10 @@ impl Node {
         };
         let broker = Broker::start(broker, &mut tasks).await;
         telemetry::register_broker(&env.telemetry, &broker, config.metrics_topics_max);
+        let history = History::new(Arc::clone(&broker), front.space.clone());
+        if env.telemetry.exposition().is_some() {
+            tasks.spawn(history.clone().run().boxed());
+        }
         tasks.spawn(
             watch_membership(
                 Arc::clone(&broker),
@@ -198,7 +203,7 @@ impl Node {
             .boxed(),
         );
         service.set_broker(Arc::clone(&broker));
-        front.open(&broker, &config, security.as_ref(), recovery).await;
+        front.open(&broker, &config, security.as_ref(), recovery, history).await;
         tracing::info!(rpc_addr = %front.rpc_addr, identity = %broker.view.identity, data_dir = %config.data_dir.display(), topics = broker.topics.all().len(), "node started");
         Ok(Self { config, env, storage: Some(storage), broker, front, tasks, failure, security })
     }
@@ -330,7 +335,7 @@ impl FrontEnd {
         };
         telemetry::register_startup(&env.telemetry, sources);
         if env.telemetry.exposition().is_some() {
-            tasks.spawn(space.run(env.clone(), storage.clone()).boxed());
+            tasks.spawn(space.clone().run(env.clone(), storage.clone()).boxed());
         }
         let (responses, shutdown) = (MemoryBudget::new(UNREAD_RESPONSE_BYTES_MAX), Shutdown::default());
         let pages = Pages {
@@ -372,6 +377,7 @@ impl FrontEnd {
             health,
             health_api,
             metrics,
+            space,
             pages,
             shutdown,
             gate,
@@ -390,6 +396,7 @@ impl FrontEnd {
         config: &NodeConfig,
         security: Option<&Security>,
         recovery: ControllerRecovery,
+        history: History,
     ) {
         let debug = DebugApi {
             broker: Arc::clone(broker),
@@ -398,6 +405,7 @@ impl FrontEnd {
             build: config.build,
             node_name: config.node_name.clone(),
             process: config.process.clone(),
+            history,
         };
         let cluster_id = broker.view.identity.cluster_id.clone();
         drop(self.pages.cluster_id.set(cluster_id.clone()));

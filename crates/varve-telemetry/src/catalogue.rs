@@ -7,10 +7,11 @@
 use crate::metric::{Kind, Label, Metric};
 
 /// Buckets for durations from microseconds to seconds, in seconds.
-const DURATIONS: Kind = Kind::Histogram(&[
+const DURATIONS: Kind = Kind::Histogram(&DURATION_BOUNDS);
+pub(crate) const DURATION_BOUNDS: [f64; 19] = [
     0.000_05, 0.000_1, 0.000_2, 0.000_4, 0.000_8, 0.001_6, 0.003_2, 0.006_4, 0.012_8, 0.025_6, 0.051_2, 0.1,
     0.2, 0.4, 0.8, 1.6, 3.2, 6.4, 12.8,
-]);
+];
 
 /// Buckets for numbers of entries.
 const COUNTS: Kind =

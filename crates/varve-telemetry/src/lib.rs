@@ -26,5 +26,5 @@ pub use metric::{Kind, Label, Metric};
 pub use opentelemetry::KeyValue;
 pub use opentelemetry::metrics::{BoundCounter, BoundHistogram, Counter, Histogram};
 pub use span::{Span, SpanKind, SpanRecord, SpanSink, Spans};
-pub use stages::{Stage, Stages, TracedStage};
+pub use stages::{CommitTimes, Stage, StageTotal, Stages, TracedStage};
 pub use telemetry::{BoundUpDownGauge, Exposition, Observer, Telemetry, UpDownGauge};

@@ -1,6 +1,6 @@
 //! The duration of each stage of a commit.
 
-use crate::catalogue::{COMMIT_DURATION, COMMIT_STAGE_DURATION};
+use crate::catalogue::{COMMIT_DURATION, COMMIT_STAGE_DURATION, DURATION_BOUNDS};
 use crate::{KeyValue, Spans, Telemetry, TraceContext};
 use opentelemetry::metrics::{BoundHistogram, Histogram};
 use std::collections::VecDeque;
@@ -26,6 +26,9 @@ pub enum Stage {
 }
 
 impl Stage {
+    /// All stages, in order.
+    pub const ALL: [Self; 5] = [Self::Queue, Self::Append, Self::Fsync, Self::Replicate, Self::Apply];
+
     /// Its name in metrics and traces.
     #[must_use]
     pub fn name(self) -> &'static str {
@@ -52,6 +55,42 @@ pub struct TracedStage {
     pub duration: Duration,
 }
 
+/// The durations of some commits. Unlike the instruments of the metrics, the process itself can read them cheaply.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct CommitTimes {
+    /// Number of commits in each bucket of [`CommitTimes::BOUNDS`], and of the longer ones.
+    pub buckets: [u64; DURATION_BOUNDS.len() + 1],
+    /// In the order of [`Stage::ALL`].
+    pub stages: [StageTotal; 5],
+}
+
+/// One stage of several commits.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct StageTotal {
+    /// Number of commits.
+    pub count: u64,
+    /// Sum of the durations.
+    pub duration: Duration,
+}
+
+impl CommitTimes {
+    /// Upper bounds of the buckets, in seconds.
+    pub const BOUNDS: &[f64] = &DURATION_BOUNDS;
+
+    /// Adds other commits.
+    pub fn add(&mut self, other: &Self) {
+        self.buckets.iter_mut().zip(other.buckets).for_each(|(sum, count)| *sum += count);
+        self.stages.iter_mut().zip(other.stages).for_each(|(sum, stage)| sum.add(stage));
+    }
+}
+
+impl StageTotal {
+    fn add(&mut self, other: Self) {
+        self.count += other.count;
+        self.duration = self.duration.saturating_add(other.duration);
+    }
+}
+
 /// Records the duration of stages. Clones share the instruments. It is empty if nothing is exported.
 #[derive(Clone, Debug)]
 pub struct Stages(Option<Arc<Inner>>);
@@ -62,6 +101,7 @@ struct Inner {
     /// The series of `stage`, in the order of [`Stage`].
     series: [OnceLock<BoundHistogram<f64>>; 5],
     commit: Histogram<f64>,
+    times: Mutex<CommitTimes>,
     spans: Spans,
     /// The last stages of traced batches, each with the id of its trace.
     traced: Mutex<VecDeque<(u128, TracedStage)>>,
@@ -75,6 +115,10 @@ impl Inner {
         }
         traced
             .push_back((trace.trace_id(), TracedStage { stage, is_follower, end: Instant::now(), duration }));
+    }
+
+    fn times(&self) -> MutexGuard<'_, CommitTimes> {
+        self.times.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn traced(&self) -> MutexGuard<'_, VecDeque<(u128, TracedStage)>> {
@@ -94,6 +138,7 @@ impl Stages {
             stage: telemetry.histogram(&COMMIT_STAGE_DURATION),
             series: Default::default(),
             commit: telemetry.histogram(&COMMIT_DURATION),
+            times: Mutex::default(),
             spans,
             traced: Mutex::default(),
         })))
@@ -110,6 +155,7 @@ impl Stages {
         let Some(inner) = &self.0 else { return };
         let bind = || inner.stage.bind(&[KeyValue::new("stage", stage.name())]);
         inner.series[stage as usize].get_or_init(bind).record(duration.as_secs_f64());
+        inner.times().stages[stage as usize].add(StageTotal { count: 1, duration });
         if let Some(trace) = trace {
             inner.remember(trace, stage, false, duration);
             inner.spans.record(stage.name(), trace, duration, Vec::new());
@@ -127,7 +173,21 @@ impl Stages {
     pub fn record_commit(&self, duration: Duration) {
         if let Some(inner) = &self.0 {
             inner.commit.record(duration.as_secs_f64(), &[]);
+            let bucket = DURATION_BOUNDS.partition_point(|bound| *bound < duration.as_secs_f64());
+            inner.times().buckets[bucket] += 1;
         }
+    }
+
+    /// The commits since the last call of [`Stages::take_times`].
+    #[must_use]
+    pub fn times(&self) -> CommitTimes {
+        self.0.as_ref().map(|inner| *inner.times()).unwrap_or_default()
+    }
+
+    /// Returns [`Stages::times`], and resets them.
+    #[must_use]
+    pub fn take_times(&self) -> CommitTimes {
+        self.0.as_ref().map(|inner| std::mem::take(&mut *inner.times())).unwrap_or_default()
     }
 
     /// The stages of a trace that this node has recorded lately, in the order in which they ended.

@@ -5072,6 +5072,90 @@ pub struct TraceStage {
     #[prost(message, optional, tag = "4")]
     pub duration: ::core::option::Option<::prost_types::Duration>,
 }
+/// GetHistoryRequest selects the consumer group whose lag is returned.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetHistoryRequest {
+    /// Name of the group; empty for none.
+    #[prost(string, tag = "1")]
+    pub group: ::prost::alloc::string::String,
+}
+/// GetHistoryResponse contains the recent activity of this server. The sum of
+/// all servers is that of the cluster.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GetHistoryResponse {
+    /// Length of each interval.
+    #[prost(message, optional, tag = "1")]
+    pub interval: ::core::option::Option<::prost_types::Duration>,
+    /// The intervals that have ended, the newest first.
+    #[prost(message, repeated, tag = "2")]
+    pub intervals: ::prost::alloc::vec::Vec<HistoryInterval>,
+    /// Upper bounds of the buckets of commit durations, in seconds. One more
+    /// bucket has the longer commits.
+    #[prost(double, repeated, tag = "3")]
+    pub commit_bounds: ::prost::alloc::vec::Vec<f64>,
+    /// Number of commits in each bucket, for the last five minutes in which this
+    /// server had commits, up to now.
+    #[prost(uint64, repeated, tag = "4")]
+    pub recent_commits: ::prost::alloc::vec::Vec<u64>,
+    /// The stages of these commits.
+    #[prost(message, repeated, tag = "5")]
+    pub recent_stages: ::prost::alloc::vec::Vec<StageTotal>,
+    /// The topics that were used in the newest interval.
+    #[prost(message, repeated, tag = "6")]
+    pub topics: ::prost::alloc::vec::Vec<TopicActivity>,
+    /// Resident memory of the process; absent if it is unknown.
+    #[prost(uint64, optional, tag = "7")]
+    pub memory_bytes: ::core::option::Option<u64>,
+    /// Free space on the disk with the data directory; absent if it is unknown.
+    #[prost(uint64, optional, tag = "8")]
+    pub disk_available_bytes: ::core::option::Option<u64>,
+}
+/// HistoryInterval contains the activity of a server in one interval.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HistoryInterval {
+    /// Records that the server appended as a leader.
+    #[prost(uint64, tag = "1")]
+    pub produced_records: u64,
+    /// Records that it sent to consumers.
+    #[prost(uint64, tag = "2")]
+    pub consumed_records: u64,
+    /// Number of commits in each bucket of GetHistoryResponse.commit_bounds.
+    #[prost(uint64, repeated, tag = "3")]
+    pub commits: ::prost::alloc::vec::Vec<u64>,
+    /// Lag of the requested group, as in the metric varve.group.lag. Absent if
+    /// this server did not report it.
+    #[prost(uint64, optional, tag = "4")]
+    pub lag_records: ::core::option::Option<u64>,
+    /// The same in time, as in the metric varve.group.lag.duration.
+    #[prost(message, optional, tag = "5")]
+    pub lag_time: ::core::option::Option<::prost_types::Duration>,
+}
+/// StageTotal adds up one stage of several commits.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StageTotal {
+    /// Name, as in TraceStage.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Number of commits.
+    #[prost(uint64, tag = "2")]
+    pub count: u64,
+    /// Sum of the durations.
+    #[prost(message, optional, tag = "3")]
+    pub duration: ::core::option::Option<::prost_types::Duration>,
+}
+/// TopicActivity contains the activity of a topic on a server in one interval.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TopicActivity {
+    /// Name of the topic.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Records that the server appended as a leader.
+    #[prost(uint64, tag = "2")]
+    pub produced_records: u64,
+    /// Records that it sent to consumers.
+    #[prost(uint64, tag = "3")]
+    pub consumed_records: u64,
+}
 /// Generated client implementations.
 pub mod debug_service_client {
     #![allow(
@@ -5084,7 +5168,8 @@ pub mod debug_service_client {
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
     /// DebugService inspects the server that is called, without forwarding. It
-    /// requires permission to administer the cluster. Errors: as for ClusterService.
+    /// requires permission to administer the cluster, except for GetHistory. Errors:
+    /// as for ClusterService.
     #[derive(Debug, Clone)]
     pub struct DebugServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -5262,6 +5347,33 @@ pub mod debug_service_client {
                 .insert(GrpcMethod::new("varve.v1.DebugService", "GetTrace"));
             self.inner.unary(req, path, codec).await
         }
+        /// GetHistory returns the activity of the server in the last hour, or since
+        /// its start. It requires permission to describe the cluster, as the metrics
+        /// do.
+        pub async fn get_history(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetHistoryRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetHistoryResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/varve.v1.DebugService/GetHistory",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("varve.v1.DebugService", "GetHistory"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -5317,9 +5429,20 @@ pub mod debug_service_server {
             tonic::Response<super::GetTraceResponse>,
             tonic::Status,
         >;
+        /// GetHistory returns the activity of the server in the last hour, or since
+        /// its start. It requires permission to describe the cluster, as the metrics
+        /// do.
+        async fn get_history(
+            &self,
+            request: tonic::Request<super::GetHistoryRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetHistoryResponse>,
+            tonic::Status,
+        >;
     }
     /// DebugService inspects the server that is called, without forwarding. It
-    /// requires permission to administer the cluster. Errors: as for ClusterService.
+    /// requires permission to administer the cluster, except for GetHistory. Errors:
+    /// as for ClusterService.
     #[derive(Debug)]
     pub struct DebugServiceServer<T> {
         inner: Arc<T>,
@@ -5562,6 +5685,51 @@ pub mod debug_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = GetTraceSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/varve.v1.DebugService/GetHistory" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetHistorySvc<T: DebugService>(pub Arc<T>);
+                    impl<
+                        T: DebugService,
+                    > tonic::server::UnaryService<super::GetHistoryRequest>
+                    for GetHistorySvc<T> {
+                        type Response = super::GetHistoryResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetHistoryRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as DebugService>::get_history(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetHistorySvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -1,4 +1,4 @@
-//! `varve.v1.DebugService`: diagnostics for administrators.
+//! `varve.v1.DebugService`: diagnostics for administrators, and the history for the console.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -20,6 +20,7 @@ use varve_storage::list_files;
 use varve_telemetry::TracedStage;
 use varve_types::{ApiError, PartitionId, Reason};
 
+use crate::telemetry::History;
 use crate::{BuildInfo, Inspection, ProfileError};
 
 /// Bytes of one part of a file.
@@ -45,6 +46,7 @@ pub(crate) struct DebugApi {
     pub(crate) node_name: String,
     /// `None` if the process does not support inspection.
     pub(crate) process: Option<Arc<dyn Inspection>>,
+    pub(crate) history: History,
 }
 
 /// A file of a diagnostic bundle.
@@ -269,6 +271,13 @@ impl DebugService for DebugApi {
         request: Request<v1::GetTraceRequest>,
     ) -> Result<Response<v1::GetTraceResponse>, Status> {
         self.trace(&request.get_ref().trace_id).map(Response::new).map_err(to_status)
+    }
+
+    async fn get_history(
+        &self,
+        request: Request<v1::GetHistoryRequest>,
+    ) -> Result<Response<v1::GetHistoryResponse>, Status> {
+        Ok(Response::new(self.history.read(&request.get_ref().group)))
     }
 }
 
