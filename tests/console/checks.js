@@ -1,7 +1,7 @@
 // Uses every page and form of the console in a browser, as a user would.
 
 import assert from 'node:assert/strict'
-import { execFileSync, spawn } from 'node:child_process'
+import { execFileSync, spawn, spawnSync } from 'node:child_process'
 import { once } from 'node:events'
 import { mkdirSync, readFileSync } from 'node:fs'
 import { createRequire } from 'node:module'
@@ -22,8 +22,8 @@ const varve = (args, input) =>
   execFileSync(program, args, { input, encoding: 'utf8', maxBuffer: OUTPUT_BYTES_MAX, stdio: ['pipe', 'pipe', 'inherit'] })
 
 // Waits until a function returns a value, which it returns.
-async function eventually(what, get) {
-  const deadline = Date.now() + DEADLINE_MS
+async function eventually(what, get, ms = DEADLINE_MS) {
+  const deadline = Date.now() + ms
   for (;;) {
     const value = await get().catch((error) => (Date.now() > deadline ? Promise.reject(error) : undefined))
     if (value) return value
@@ -55,6 +55,18 @@ const says = (expected, selector) => eventually(`text ${expected}`, async () => 
 const fill = async (name, value) => {
   await page.$eval(`[name="${name}"]:not([type=hidden])`, (field, value) => { field.value = value }, value)
 }
+
+const valueOf = (name) => page.$eval(`[name="${name}"]:not([type=hidden])`, (field) => field.value)
+
+// Runs the commands below "In a terminal", and returns the lines that they print.
+async function inATerminal() {
+  const script = `varve() { "$0" "$@"; }\n${await page.$eval('[data-copy]', (button) => button.dataset.copy)}`
+  return execFileSync('bash', ['-e', '-c', script, program], { encoding: 'utf8', maxBuffer: OUTPUT_BYTES_MAX }).trim().split('\n')
+}
+
+// The records in the list, as partition/offset.
+const listed = () => page.$$eval('#records summary', (lines) =>
+  lines.map((line) => line.textContent.match(/partition (\d+)offset/)[1] + '/' + line.children[1].lastChild.textContent).sort())
 
 // Presses the button or link with this text, and waits for the page that it leads to. That is a new document, or one whose
 // content the script has replaced: in both cases, the mark of the old content is gone.
@@ -198,6 +210,7 @@ const checks = {
     await fill('confirm', 'usefull')
     await press('Delete the topic')
     await says(/was not deleted/)
+    assert.equal(await valueOf('confirm'), 'usefull')
     await fill('confirm', 'useless')
     await press('Delete the topic')
     await says(/Deleted topic useless/)
@@ -226,6 +239,8 @@ const checks = {
     await open('/topics/shop.orders')
     await says(/value 149/)
     assert.equal(await page.$$eval('#records > li', (records) => records.length), 100)
+    const printed = (await inATerminal()).map((line) => line.match(/^ *(\d+) +(\d+) /)).filter(Boolean)
+    assert.deepEqual(printed.map(([, partition, offset]) => `${partition}/${offset}`).sort(), await listed())
     const isLocal = (time) => time.textContent.includes(new Date(time.dateTime).toLocaleTimeString('en-GB'))
     assert(await page.$eval('#records time', isLocal), 'the time is not that of the time zone')
     await press('Older records')
@@ -241,12 +256,42 @@ const checks = {
     await says(/value 7\b/)
     await open('/topics/shop.orders?text=value+14')
     await says(/11 records found/)
+    if (spawnSync('jq', ['--version']).status === 0) {
+      const found = (await inATerminal()).map((line) => JSON.parse(line))
+      assert.deepEqual(found.map(({ partition, offset }) => `${partition}/${offset}`).sort(), await listed())
+    }
     await open('/topics/shop.orders?from=start&partition=0&view=hex')
     await unfold(/partition 0/)
     await says(/00000000 {2}/)
     await inspect('records-hex')
-    await open('/topics/shop.orders?from=soon')
+  },
+
+  async times_are_typed_as_they_are_shown() {
+    varve(['produce', 'timed'], 'just now\n')
+    await open('/topics/timed')
+    await fill('from', 'soon')
+    await fill('text', 'now')
+    await press('Show')
     await says(/is not a position/)
+    assert.deepEqual([await valueOf('from'), await valueOf('text')], ['soon', 'now'])
+    await inspect('records-refused')
+    for (const [minutes, expected] of [[-10, /1 record found/], [10, /0 records found/]]) {
+      const time = new Date(Date.now() + minutes * 60_000)
+      await fill('from', time.toLocaleString('sv', { timeZone: 'Asia/Kathmandu' }).slice(0, 16))
+      await press('Show')
+      await says(expected)
+    }
+  },
+
+  async a_form_outlasts_an_error_of_the_cluster() {
+    varve(['topic', 'create', 'brief'])
+    await open('/topics/brief/settings')
+    await fill('retention-age', '3d')
+    varve(['topic', 'delete', '--yes', 'brief'])
+    await page.$eval('main form button', (button) => button.click())
+    await says(/Topic brief does not exist/i, '[role=alert]')
+    assert.equal(await valueOf('retention-age'), '3d')
+    await inspect('settings-refused')
   },
 
   async new_records_are_followed() {
@@ -281,8 +326,12 @@ const checks = {
     await open('/topics/large')
     await says(/999999/)
     await says(/1,000,000 records/)
-    await open('/topics/large?text=no+such+text')
-    await says(/0 records found.*among [\d,]+ records searched/)
+    // The first and the last of these are far apart. The search goes on by itself.
+    await open('/topics/large?text=00000')
+    await page.screenshot({ path: `${screenshots}/search.png` })
+    const isComplete = async () => /^9 records found.*among 1,000,000 records searched/.test(await text('#summary'))
+    await eventually('end of the search', isComplete, 6 * DEADLINE_MS)
+    assert.equal((await listed()).length, 9)
     await open('/topics/large?from=500000')
     await says(/500000/, '#records')
   },
@@ -344,7 +393,26 @@ const checks = {
     await eventually('charts', () => page.$('#activity svg'))
     await inspect('overview')
     const [name, process_id] = process.env.SERVERS.split(' ')[0].split('=')
-    process.kill(Number(process_id), 'SIGKILL')
+    varve(['topic', 'create', 'unreplicated', '--partitions', '3', '--replication-factor', '1'])
+    // Like a server without power, it neither answers nor refuses connections.
+    process.kill(Number(process_id), 'SIGSTOP')
+    try {
+      for (const path of ['/topics', '/groups', '/latency', '/topics/shop.orders', '/topics/unreplicated?from=start']) {
+        assert.equal((await open(path)).status(), 200, path)
+      }
+    } finally {
+      process.kill(Number(process_id), 'SIGKILL')
+    }
+    await says(/1 partition did not answer/, '#summary')
+    await open('/topics')
+    await says(/1 without a leader/)
+    await says(/3 under-replicated/)
+    await inspect('topics-unhealthy')
+    assert(await page.$eval('.scroll', (table) => table.scrollWidth <= table.clientWidth), 'the table is too wide')
+    await press('3 under-replicated')
+    await inspect('partitions-unhealthy')
+    varve(['topic', 'delete', '--yes', 'unreplicated'])
+    await open('/')
     await says(new RegExp(`Server ${name} is down`), 'h1')
     await says(/Clients can produce and consume/)
     await says(/Start the servers that are down/)

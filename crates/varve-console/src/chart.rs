@@ -1,15 +1,21 @@
 //! Line charts as SVG, which scale with the page. A table below each chart has its values. The script shows those under
 //! the pointer.
 
+use std::time::Duration;
+
 use maud::{Markup, html};
+use varve_admin::text::human_duration;
 
 use crate::view::or_dash;
 
-/// The longest time that a chart shows, in seconds.
-pub(crate) const WINDOW_S: f64 = 300.0;
-/// The lengths of the time axis. The shortest one that has room for all points is used.
-const SPANS: [(f64, &str); 3] =
-    [(60.0, "1 minute ago"), (120.0, "2 minutes ago"), (WINDOW_S, "5 minutes ago")];
+/// The lengths of the time axis, in seconds. The shortest one that has room for all points is used.
+const SPANS: [(f64, &str); 5] = [
+    (60.0, "1 minute ago"),
+    (300.0, "5 minutes ago"),
+    (900.0, "15 minutes ago"),
+    (1800.0, "30 minutes ago"),
+    (3600.0, "1 hour ago"),
+];
 /// Points that are further apart are not connected, because nothing was measured in between.
 const GAP_S: f64 = 30.0;
 const WIDTH: f64 = 300.0;
@@ -28,7 +34,7 @@ pub(crate) struct Series {
 pub(crate) fn chart(title: &str, series: &[Series], format: fn(f64) -> String) -> Markup {
     let points = || series.iter().flat_map(|series| &series.points);
     let oldest = points().map(|(age, _)| *age).fold(0.0, f64::max);
-    let (span_s, begin) = SPANS.into_iter().find(|(span_s, _)| *span_s >= oldest).unwrap_or(SPANS[2]);
+    let (span_s, begin) = SPANS.into_iter().find(|(span_s, _)| *span_s >= oldest).unwrap_or(SPANS[4]);
     let top = round_up(points().filter_map(|(_, value)| *value).fold(0.0, f64::max));
     let format_value = |value: Option<f64>| or_dash(value, format);
     html! {
@@ -56,9 +62,9 @@ pub(crate) fn chart(title: &str, series: &[Series], format: fn(f64) -> String) -
                 }
                 (table(title, series, format_value))
             } @else if points().next().is_some() {
-                p .muted { "There were no values in the last minutes." }
+                p .muted { "There were no values in the last hour." }
             } @else {
-                p .muted { "The chart begins with the next refresh." }
+                p .muted { "The servers have just started. The chart begins in a few seconds." }
             }
         }
     }
@@ -81,7 +87,7 @@ fn table(title: &str, series: &[Series], format_value: impl Fn(Option<f64>) -> S
                     tbody {
                         @for (at, (age, _)) in times.iter().enumerate().rev() {
                             tr data-age=(format!("{age:.1}")) {
-                                th scope="row" { @if *age < 0.5 { "now" } @else { (format!("{age:.0} s ago")) } }
+                                th scope="row" { @if *age < 0.5 { "now" } @else { (human_duration(Duration::from_secs(*age as u64))) " ago" } }
                                 @for line in series {
                                     td .number { (format_value(line.points.get(at).and_then(|(_, value)| *value))) }
                                 }
@@ -156,12 +162,12 @@ mod tests {
             chart("Latency", &[series(points)], |value| format!("{value:.1} s")).into_string()
         };
         let recent = shown(&[(50.0, Some(0.5)), (10.0, Some(2.0)), (0.0, None)]);
-        for part in ["median <b>2.0 s</b>", "1 minute ago", "<span>2 s</span>", "50 s ago", "0.5 s"] {
+        for part in ["median <b>2.0 s</b>", "1 minute ago", "<span>2 s</span>", "50s ago", "0.5 s"] {
             assert!(recent.contains(part), "{part}: {recent}");
         }
         let old = shown(&[(200.0, Some(0.5)), (0.0, None)]);
         assert!(old.contains("median <b>–</b>") && old.contains("5 minutes ago"), "{old}");
         assert!(shown(&[(0.0, None)]).contains("no values"));
-        assert!(shown(&[]).contains("next refresh"));
+        assert!(shown(&[]).contains("just started"));
     }
 }

@@ -19,7 +19,6 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use varve_client::Client;
 
-use crate::cluster::Cluster;
 use crate::guard::{Guard, Refusal};
 use crate::view::{MAY_HAVE_HAPPENED, Problem};
 use crate::{pages, peer, view};
@@ -38,6 +37,9 @@ const PAGE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Time limit for the calls of a console's client. It is shorter than that of a page, so that the page can say why a
 /// call failed.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(8);
+/// Time limit for one attempt of a call. It leaves time for other servers: one that has lost power does not refuse
+/// connections.
+pub const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Limit of a form, in bytes. It is URL-encoded, where many characters take three bytes or more.
 const FORM_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// Pause after a connection could not be accepted.
@@ -69,7 +71,7 @@ pub struct Console(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
-    cluster: Cluster,
+    client: Client,
     settings: Settings,
     guard: Guard,
     is_private: bool,
@@ -147,12 +149,11 @@ impl Console {
     }
 
     fn new(client: Client, settings: Settings, guard: Guard, is_private: bool) -> Self {
-        let cluster = Cluster::new(client);
-        Self(Arc::new(Inner { cluster, settings, guard, is_private, notice: Mutex::default() }))
+        Self(Arc::new(Inner { client, settings, guard, is_private, notice: Mutex::default() }))
     }
 
-    pub(crate) fn cluster(&self) -> &Cluster {
-        &self.0.cluster
+    pub(crate) fn client(&self) -> &Client {
+        &self.0.client
     }
 
     pub(crate) fn settings(&self) -> &Settings {
@@ -199,7 +200,7 @@ impl Console {
         }
         let form = is_change.then(|| Fields::parse(&body));
         if form.as_ref().is_some_and(|form| !self.0.guard.is_own_form(form.raw("secret"))) {
-            let advice = "The console was restarted since the page was loaded. Go back, reload the page, and try again.";
+            let advice = "The console was restarted since the page was loaded. Reload the page with the form, and try again.";
             return self.refuse(StatusCode::FORBIDDEN, "This form is too old", advice);
         }
         // A refresh of a part of the page does not show the notice. It stays for the next whole page.

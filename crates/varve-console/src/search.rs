@@ -21,7 +21,7 @@ pub(crate) const PARTITIONS_MAX: usize = 32;
 /// Bytes of the records on a page, about.
 const BYTES_MAX: usize = 8 * 1024 * 1024;
 /// After this time, a search returns what it has found.
-const SEARCH_TIME: Duration = Duration::from_secs(3);
+pub(crate) const SEARCH_TIME: Duration = Duration::from_secs(2);
 /// Records that a search reads at once. The servers limit the bytes.
 const WINDOW_MAX: u64 = 10_000;
 
@@ -57,6 +57,14 @@ pub(crate) struct Listing {
     pub(crate) searched: u64,
 }
 
+impl Listing {
+    /// Whether the page has no room for the records of further partitions.
+    pub(crate) fn is_full(&self) -> bool {
+        let values = self.records.iter().filter_map(|found| found.record.value.as_ref());
+        self.records.len() >= RECORDS_MAX || values.map(|value| value.len()).sum::<usize>() >= BYTES_MAX
+    }
+}
+
 /// The part of a page that comes from one partition.
 #[derive(Debug, Default)]
 struct PartitionRecords {
@@ -70,6 +78,11 @@ struct PartitionRecords {
 }
 
 impl Search {
+    /// Whether only some records are wanted.
+    pub(crate) fn has_filter(&self) -> bool {
+        self.key.is_some() || self.text.is_some()
+    }
+
     /// Reads the records before `before`, the newest first. A refresh only reads new records: `since` has the end of
     /// each partition at the last refresh. An empty `since` reads all records.
     pub(crate) async fn newest_first(
@@ -151,8 +164,7 @@ impl Search {
         partitions: usize,
     ) -> Result<PartitionRecords, ClientError> {
         let (start, mut from) = (Instant::now(), from);
-        let is_search = self.key.is_some() || self.text.is_some();
-        let window = if is_search { WINDOW_MAX } else { RECORDS_MAX as u64 };
+        let window = if self.has_filter() { WINDOW_MAX } else { RECORDS_MAX as u64 };
         let mut part = PartitionRecords { partition, ..PartitionRecords::default() };
         while !part.is_end && !part.is_full(start, partitions) {
             let read = client.consume(request(&self.topic, partition, from, window)).await?;

@@ -298,18 +298,29 @@ pub(crate) fn or_dash<T>(value: Option<T>, format: impl FnOnce(T) -> String) -> 
 
 /// A command to copy, with the flags for this cluster. Each word is quoted.
 pub(crate) fn command(console: &Console, words: &[&str]) -> Markup {
-    let mut line = "varve".to_owned();
-    for word in words {
-        line.push(' ');
-        line.push_str(&shell_quote(word));
-    }
+    copyable(&command_line(console, words))
+}
+
+/// The text of a [`command`].
+pub(crate) fn command_line(console: &Console, words: &[&str]) -> String {
+    let mut line = format!("varve {}", quoted(words));
     let flags = &console.settings().command_flags;
     if !flags.is_empty() {
         line.push(' ');
         line.push_str(flags);
     }
+    line
+}
+
+/// Words as a shell expects them.
+pub(crate) fn quoted(words: &[&str]) -> String {
+    words.iter().map(|word| shell_quote(word)).collect::<Vec<_>>().join(" ")
+}
+
+/// Lines for a shell, with a button that copies them.
+pub(crate) fn copyable(lines: &str) -> Markup {
     html! {
-        div .command { code { (Visible(&line)) } button .small type="button" data-copy=(line) hidden { "Copy" } }
+        div .command { code { (Visible(lines)) } button .small type="button" data-copy=(lines) hidden { "Copy" } }
     }
 }
 

@@ -1,10 +1,12 @@
-// Refreshes parts of the pages, follows new records, and sends forms without loading a whole page. Each control is a
-// link or a form that also works without this script.
+// Refreshes parts of the pages, follows new records, continues searches, and sends forms without loading a whole page.
+// Each control is a link or a form that also works without this script.
 //
-// data-live    an element with an id, which is replaced every few seconds by that of a new copy of the page
-// data-follow  a list whose attribute is the address of its new entries
-// data-copy    a button that copies its attribute
-// data-span    the seconds that a chart shows; the pointer selects a row of the table below it
+// data-live     an element with an id, which is replaced every few seconds by that of a new copy of the page
+// data-follow   a list whose attribute is the address of its new entries
+// data-search   a list whose attribute is the address of the next step of its search
+// data-zone-of  a field that gets the offset from UTC at the time in the field that its attribute names
+// data-copy     a button that copies its attribute
+// data-span     the seconds that a chart shows; the pointer selects a row of the table below it
 'use strict'
 
 const REFRESH_MS = 5000
@@ -59,8 +61,28 @@ function show({ answer, page }, url) {
   start()
 }
 
+// The offset of the browser's time zone at a time such as 2026-11-23 14:30, as +01:00. Empty for other texts.
+function zoneAt(text) {
+  const [, date, clock = '00:00'] = text.match(/(\d{4}-\d\d-\d\d)(?:[ T](\d\d:\d\d))?/) ?? []
+  const minutes = -new Date(`${date}T${clock}`).getTimezoneOffset()
+  if (isNaN(minutes)) return ''
+  return (minutes < 0 ? '-' : '+') + new Date(Math.abs(minutes) * 60_000).toISOString().slice(11, 16)
+}
+
+// Shows the problem of a page without a form above the form that was sent, so that its input is not lost.
+function showProblem(page, form) {
+  const note = Object.assign(document.createElement('div'), { className: 'note bad', role: 'alert' })
+  for (const part of page.querySelectorAll('h1, h1 + p')) {
+    note.appendChild(document.createElement('p')).textContent = part.textContent
+  }
+  document.querySelectorAll('main [role=alert]').forEach((former) => former.remove())
+  form.before(note)
+  note.scrollIntoView({ block: 'center' })
+}
+
 async function submit(event) {
   const form = event.target
+  for (const zone of form.querySelectorAll('[data-zone-of]')) zone.value = zoneAt(form.elements[zone.dataset.zoneOf].value)
   const isPost = form.method === 'post'
   const fields = new URLSearchParams(new FormData(form, event.submitter))
   const url = new URL(form.action)
@@ -71,8 +93,9 @@ async function submit(event) {
   if (!isPost) url.search = fields
   try {
     const loaded = await load(url, isPost ? { method: 'POST', body: fields } : {})
+    if (!loaded.answer.ok && !loaded.page.querySelector('main form')) showProblem(loaded.page, form)
     // The answer to a change that failed has no address of its own.
-    show(loaded, isPost ? location.href : url.href)
+    else show(loaded, isPost ? location.href : url.href)
   } catch {
     setStale(true)
   }
@@ -84,7 +107,7 @@ function setStale(isStale, problem) {
   const note = document.getElementById('stale')
   if (!note) return
   note.dataset.text ??= note.textContent
-  const reason = isStale && problem?.querySelector('h1')?.textContent
+  const reason = isStale && (problem?.querySelector('[role=alert] strong') ?? problem?.querySelector('h1'))?.textContent
   const text = reason ? `This page is out of date. ${reason}.` : note.dataset.text
   if (note.textContent !== text) note.textContent = text
   note.hidden = !isStale
@@ -124,6 +147,29 @@ async function follow(list) {
   list.prepend(...entries)
   list.dataset.follow = newer.dataset.follow
   while (list.children.length > FOLLOWED_MAX) list.lastElementChild.remove()
+}
+
+// Adds the results of one step after another, until the page is full, the search has ended, or the user stops it.
+async function search(list) {
+  const stop = document.getElementById('stop')
+  const isWanted = () => list.isConnected && !stop.hidden
+  stop.hidden = false
+  stop.onclick = () => { stop.hidden = true }
+  try {
+    while (list.dataset.search && isWanted()) {
+      const { answer, page } = await loadNewer(list.dataset.search)
+      if (!isWanted()) break
+      setStale(!answer.ok, page)
+      if (!answer.ok) break
+      const found = page.getElementById('records')
+      list.append(...found.children)
+      list.dataset.search = found.dataset.search ?? ''
+      for (const id of ['summary', 'pages']) document.getElementById(id).replaceChildren(...page.getElementById(id).childNodes)
+    }
+  } catch {
+    if (list.isConnected) setStale(true)
+  }
+  stop.hidden = true
 }
 
 // Loads new data while the page is visible, one request at a time: two would add the same records to a list.
@@ -179,6 +225,8 @@ function prepare() {
 function start() {
   prepare()
   schedule()
+  const list = document.querySelector('[data-search]')
+  if (list) search(list)
 }
 
 document.addEventListener('submit', submit)

@@ -8,7 +8,7 @@ use futures::future::BoxFuture;
 use http::{Request, Response, StatusCode};
 use tokio::sync::OnceCell;
 use varve_client::{ClientTls, ClientTlsSettings};
-use varve_console::{CALL_TIMEOUT, Console, Settings};
+use varve_console::{ATTEMPT_TIMEOUT, CALL_TIMEOUT, Console, Settings};
 use varve_server::{OpsPages, SecurityConfig};
 
 use crate::tls::client_builder;
@@ -49,7 +49,8 @@ impl OpsConsole {
             }
         };
         // Everyone who reaches the address can open the pages, so they must not have the rights of this node.
-        let builder = client_builder(tls).describe_only().call_timeout(CALL_TIMEOUT);
+        let builder =
+            client_builder(tls).describe_only().call_timeout(CALL_TIMEOUT).attempt_timeout(ATTEMPT_TIMEOUT);
         let connected = builder.connect(&format!("varve://{address}")).await;
         let client = connected.map_err(|error| error.to_string())?;
         let settings = Settings { target: address.clone(), ..Settings::default() };

@@ -1,16 +1,21 @@
 //! The pages of consumer groups: their lag, members and offsets, and the form that resets offsets.
 
+use futures::future::join;
 use futures::{StreamExt, stream};
 use maud::{Markup, html};
 use varve_admin::groups::{GroupLag, UNKNOWN_LAG, format_lag, lag_ms, short_id, state_name};
-use varve_admin::position::{StartPosition, parse_start};
+use varve_admin::position::StartPosition;
 use varve_admin::text::{count, human_count, plural};
 use varve_admin::time::now_ms;
 use varve_api::v1::{DescribeGroupResponse, GroupMember, GroupState, GroupSummary};
 use varve_client::{OffsetChange, ReadFrom, ResetError};
-use varve_types::{Offset, Timestamp, TopicName};
+use varve_types::{Offset, Timestamp};
 
-use super::{CALLS_AT_ONCE, DESCRIBE_TIMEOUT, ROWS_MAX, position_argument, rounded, time, topic_name};
+use super::{
+    CALLS_AT_ONCE, DESCRIBE_TIMEOUT, POSITIONS, ROWS_MAX, parse_position, position_argument, rounded, time,
+    topic_name, zone_field,
+};
+use crate::activity::Activity;
 use crate::chart::chart;
 use crate::http::{Answer, Console, Fields};
 use crate::search::{Cursor, format_cursor, parse_cursor};
@@ -20,7 +25,7 @@ use crate::view::{
 };
 
 pub(crate) async fn list(console: &Console, query: &Fields) -> Result<Answer, Problem> {
-    let client = &console.cluster().client;
+    let client = console.client();
     let groups = client.list_groups().await?;
     let (total, after) = (groups.len(), query.raw("after"));
     let start = groups.partition_point(|group| group.name.as_str() <= after);
@@ -115,18 +120,21 @@ fn group_state(group: GroupState) -> Markup {
 }
 
 pub(crate) async fn group(console: &Console, name: &str) -> Result<Answer, Problem> {
-    let group = console.cluster().client.describe_group(name).await?;
-    Ok(group_page(console, name, &group, None))
+    group_page(console, name, "", None).await
 }
 
-fn group_page(
+/// `confirm` is the name that the user has typed to delete the group.
+async fn group_page(
     console: &Console,
     name: &str,
-    group: &DescribeGroupResponse,
+    confirm: &str,
     problem: Option<Problem>,
-) -> Answer {
+) -> Result<Answer, Problem> {
+    let client = console.client();
+    let servers = client.servers().await?.servers;
+    let (group, activity) = join(client.describe_group(name), Activity::read(client, &servers, name)).await;
+    let group = group?;
     let lag = GroupLag::of(&group.positions);
-    let [records, seconds] = console.cluster().record_lag(name, lag);
     let topic = group.positions.first().map(|position| position.topic.as_str());
     let members = plural(group.members.len(), "member");
     let content = html! {
@@ -154,10 +162,13 @@ fn group_page(
         }
         @if let Some(problem) = &problem { (problem) }
         section #lag .columns data-live {
-            (chart("Records behind", &[records], rounded))
-            (chart("Time behind", &[seconds], time))
+            // A user who may describe only the group gets no history.
+            @if let Ok([records, seconds]) = activity.map(|activity| activity.lag(lag)) {
+                (chart("Records behind", &[records], rounded))
+                (chart("Time behind", &[seconds], time))
+            }
         }
-        section #partitions data-live { (positions(group)) }
+        section #partitions data-live { (positions(&group)) }
         section #members data-live {
             @if group.members.is_empty() {
                 div .card.empty {
@@ -176,13 +187,13 @@ fn group_page(
                 (console.form_secret())
                 input type="hidden" name="name" value=(name);
                 div .fields {
-                    (field("confirm", "Type the name of the group to confirm", "", ""))
+                    (field("confirm", "Type the name of the group to confirm", confirm, ""))
                     div { button .danger { "Delete the group" } }
                 }
             }
         }
     };
-    Answer::Page(Page::new(Tab::Groups, name, content).with_status_of(problem))
+    Ok(Answer::Page(Page::new(Tab::Groups, name, content).with_status_of(problem)))
 }
 
 /// The title of the page of a group.
@@ -292,7 +303,7 @@ pub(crate) async fn reset(
     query: &Fields,
     form: Option<&Fields>,
 ) -> Result<Answer, Problem> {
-    let client = &console.cluster().client;
+    let client = console.client();
     let fields = form.unwrap_or(query);
     let (group, topic, to) = (fields.raw("name"), fields.get("topic"), fields.get("to"));
     let mut problem = None;
@@ -315,7 +326,7 @@ pub(crate) async fn reset(
     }
     let plan = match (topic, to) {
         ("", _) | (_, "") => None,
-        (topic, to) => match plan(console, group, &topic_name(topic)?, fields.get("partition"), to).await {
+        _ => match plan(console, fields).await {
             Ok(changes) => Some(changes),
             Err(invalid) => {
                 problem = Some(invalid);
@@ -334,10 +345,11 @@ pub(crate) async fn reset(
         @if let Some(problem) = &problem { (problem) }
         form .card action="/group/reset" {
             input type="hidden" name="name" value=(group);
+            (zone_field("to"))
             div .fields.two {
                 (field("topic", "Topic", topic, ""))
                 (field("partition", "Partition", fields.get("partition"), "Empty for all partitions."))
-                (field("to", "Continue at", to, "start, end, an offset, a time such as 2026-11-23T02:43:13Z, or 1h for the last hour."))
+                (field("to", "Continue at", to, &format!("{POSITIONS}.")))
                 div .wide.actions { button .main[plan.is_none()] { "Preview" } a href=(back) { "Cancel" } }
             }
         }
@@ -346,27 +358,20 @@ pub(crate) async fn reset(
     Ok(Answer::Page(Page::new(Tab::Groups, "Reset offsets", content).with_status_of(problem)))
 }
 
-async fn plan(
-    console: &Console,
-    group: &str,
-    topic: &TopicName,
-    partition: &str,
-    to: &str,
-) -> Result<Vec<OffsetChange>, Problem> {
-    let partition = match partition {
+async fn plan(console: &Console, fields: &Fields) -> Result<Vec<OffsetChange>, Problem> {
+    let topic = topic_name(fields.get("topic"))?;
+    let partition = match fields.get("partition") {
         "" => None,
         number => Some(number.parse::<u32>().map_err(|_| Problem::invalid("The partition is not a number"))?),
     };
-    let position = parse_start(&position_argument(to));
-    let position = position.map_err(|_| Problem::invalid(format!("{to:?} is not a position")))?;
-    let to = match position {
+    let to = match parse_position(fields, "to")? {
         StartPosition::Start => ReadFrom::Start,
         StartPosition::End => ReadFrom::End,
         StartPosition::Offset(offset) => ReadFrom::Offset(Offset::new(offset)),
         StartPosition::Last(records) => ReadFrom::Last(records),
         StartPosition::Time(time) => ReadFrom::Time(Timestamp::new(time.unix_ms(now_ms()))),
     };
-    let planned = console.cluster().client.plan_group_reset(group, topic, partition, to).await;
+    let planned = console.client().plan_group_reset(fields.raw("name"), &topic, partition, to).await;
     planned.map_err(|error| match error {
         ResetError::Client(error) => error.into(),
         ResetError::NoOffset { start, end, .. } => {
@@ -384,7 +389,7 @@ fn preview(console: &Console, fields: &Fields, changes: &[OffsetChange]) -> Mark
     html! {
         form #preview method="post" action="/group/reset" {
             (console.form_secret())
-            @for name in ["name", "topic", "partition", "to"] {
+            @for name in ["name", "topic", "partition", "to", "zone"] {
                 input type="hidden" name=(name) value=(fields.raw(name));
             }
             input type="hidden" name="offsets" value=(format_cursor(&offsets));
@@ -428,7 +433,7 @@ fn reset_command(fields: &Fields) -> Vec<String> {
     if !fields.get("partition").is_empty() {
         words.extend(["--partition", fields.get("partition")].map(str::to_owned));
     }
-    words.extend(["--to".to_owned(), position_argument(fields.get("to"))]);
+    words.extend(["--to".to_owned(), position_argument(fields, "to")]);
     words
 }
 
@@ -443,13 +448,12 @@ fn effect(change: &OffsetChange) -> String {
 }
 
 pub(crate) async fn delete(console: &Console, form: &Fields) -> Result<Answer, Problem> {
-    let client = &console.cluster().client;
+    let client = console.client();
     let name = form.raw("name");
     if form.get("confirm") != name.trim() {
-        let group = client.describe_group(name).await?;
         let problem =
             Problem::invalid("The group was not deleted").advice("The text that you typed is not its name.");
-        return Ok(group_page(console, name, &group, Some(problem)));
+        return group_page(console, name, form.get("confirm"), Some(problem)).await;
     }
     client.delete_group(name).await.map_err(Problem::of_change)?;
     Ok(Answer::Changed { to: "/groups".to_owned(), notice: format!("Deleted the consumer group {name}.") })
@@ -501,8 +505,8 @@ mod tests {
     fn the_command_resets_the_same_partitions() {
         let command = |fields: &[(&str, &str)]| reset_command(&Fields::of(fields)).join(" ");
         let mut fields = vec![("name", "g"), ("topic", "t"), ("to", "2026-11-23")];
-        assert_eq!(command(&fields), "group reset g --topic t --to @2026-11-23");
+        assert_eq!(command(&fields), "group reset g --topic t --to @2026-11-23T00:00:00Z");
         fields.push(("partition", "3"));
-        assert_eq!(command(&fields), "group reset g --topic t --partition 3 --to @2026-11-23");
+        assert_eq!(command(&fields), "group reset g --topic t --partition 3 --to @2026-11-23T00:00:00Z");
     }
 }

@@ -10,11 +10,10 @@ use varve_api::time::duration_from_proto;
 use varve_api::v1::{ProduceRecord, ProduceRequest, Server, TraceStage};
 
 use super::{time, topic_name};
+use crate::activity::{Activity, Mean};
 use crate::chart::chart;
-use crate::cluster::Activity;
 use crate::guard::random_hex;
 use crate::http::{Answer, Console, Fields};
-use crate::metrics::Mean;
 use crate::view::{Heading, Page, Problem, Tab, field, url};
 
 /// The stages of a commit in their order, with a description and the stage after which each begins.
@@ -51,8 +50,8 @@ pub(crate) async fn page(
             Err(error) => problem = Some(error),
         }
     }
-    let servers = console.cluster().client.servers().await?.servers;
-    let (activity, metrics_problem) = match console.cluster().activity(&servers).await {
+    let servers = console.client().servers().await?.servers;
+    let (activity, metrics_problem) = match Activity::read(console.client(), &servers, "").await {
         Ok(activity) => (activity, None),
         Err(problem) => (Activity::default(), Some(problem)),
     };
@@ -60,7 +59,7 @@ pub(crate) async fn page(
         "" => None,
         trace_id => Some(trace(console, &servers, trace_id).await),
     };
-    let median = activity.commits.durations.quantile(0.5);
+    let median = activity.recent_quantile(0.5);
     let content = html! {
         div #status data-live {
             (Heading {
@@ -68,10 +67,10 @@ pub(crate) async fn page(
                 title: html! {
                     @if let Some(median) = median { "A batch takes " (time(median)) " to commit" }
                     @else if metrics_problem.is_some() { "Latency" }
-                    @else { "Nothing was produced yet" }
+                    @else { "Nothing was produced in the last hour" }
                 },
                 summary: html! {
-                    @if let Some(slow) = activity.commits.durations.quantile(0.99) {
+                    @if let Some(slow) = activity.recent_quantile(0.99) {
                         "That is the median. 1 of 100 batches takes more than " (time(slow)) "."
                     } @else {
                         "This page shows where the time of a record goes: waiting, disk, network."
@@ -87,8 +86,8 @@ pub(crate) async fn page(
             None => {}
         }
         section #stages .columns data-live {
-            @if median.is_some() { (stages(&activity.commits.stages)) }
-            @if metrics_problem.is_none() { (chart("Time to commit", &activity.latency, time)) }
+            @if median.is_some() { (stages(&activity.recent_stages())) }
+            @if metrics_problem.is_none() { (chart("Time to commit", &activity.latency(), time)) }
         }
         @if console.is_private() {
             form .card method="post" action="/latency" {
@@ -148,7 +147,7 @@ async fn trace(
     servers: &[Server],
     trace_id: &str,
 ) -> Result<Vec<(String, Vec<TraceStage>)>, Problem> {
-    let client = &console.cluster().client;
+    let client = console.client();
     let alive = servers.iter().filter(|server| server.alive);
     let calls: Vec<_> = alive
         .map(|server| (server.name.clone(), server.rpc_addr.clone()))
@@ -202,7 +201,7 @@ fn trace_markup(trace: &[(String, Vec<TraceStage>)], query: &Fields) -> Markup {
 
 /// Appends a traced record, waits until its replicas have it, and returns the address of its page.
 async fn send(console: &Console, topic: &str) -> Result<String, Problem> {
-    let client = &console.cluster().client;
+    let client = console.client();
     let name = topic_name(topic)?;
     let described = client.describe_topic(name.as_str()).await?;
     // 16 bytes for the trace, and 8 for the span.

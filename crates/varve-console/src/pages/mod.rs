@@ -12,13 +12,13 @@ mod topics;
 use std::time::Duration;
 
 use hyper::StatusCode;
-use maud::Markup;
-use varve_admin::position::parse_start;
+use maud::{Markup, html};
+use varve_admin::position::{StartPosition, parse_start};
 use varve_admin::text::human_count;
 use varve_api::v1::Topic;
 use varve_types::TopicName;
 
-use crate::http::{Answer, Console, Request};
+use crate::http::{Answer, Console, Fields, Request};
 use crate::view::{Problem, choice};
 
 /// Rows of a table on one page.
@@ -29,6 +29,9 @@ const CALLS_AT_ONCE: usize = 16;
 const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Partitions that a form lists.
 const PARTITION_CHOICES_MAX: usize = 1000;
+
+/// What a field for a position accepts.
+const POSITIONS: &str = "start, end, an offset, a time such as 2026-11-23 14:30, or 1h for the last hour";
 
 /// Finds the page of a request.
 pub(crate) async fn answer(console: &Console, request: &Request) -> Result<Answer, Problem> {
@@ -87,9 +90,35 @@ fn number<T: std::str::FromStr>(text: &str) -> Result<T, Problem> {
     text.parse().map_err(|_| Problem::new(StatusCode::NOT_FOUND, "There is no such page"))
 }
 
-/// A position that the user has typed, as the command line expects it. In a form, the `@` before a time can be omitted.
-fn position_argument(text: &str) -> String {
-    if parse_start(text).is_ok() { text.to_owned() } else { format!("@{text}") }
+/// The position in a field of a form, as the command line expects it. In a form, a time needs neither the `@` nor seconds
+/// nor a time zone. Its zone is then that in which the pages show times: see [`zone_field`].
+fn position_argument(form: &Fields, name: &str) -> String {
+    let text = form.get(name);
+    if parse_start(text).is_ok() && !text.starts_with('@') {
+        return text.to_owned();
+    }
+    let time = text.trim_start_matches('@').replacen(' ', "T", 1);
+    let (local, zone) = match (time.strip_suffix('Z'), form.get("zone")) {
+        (Some(local), _) => (local, "Z"),
+        (None, "") => (time.as_str(), "Z"),
+        (None, zone) => (time.as_str(), zone),
+    };
+    let completed = ["", ":00", "T00:00:00"].map(|missing| format!("@{local}{missing}{zone}"));
+    completed.into_iter().find(|time| parse_start(time).is_ok()).unwrap_or_else(|| format!("@{time}"))
+}
+
+/// Parses the position in a field of a form.
+fn parse_position(form: &Fields, name: &str) -> Result<StartPosition, Problem> {
+    parse_start(&position_argument(form, name)).map_err(|_| {
+        Problem::invalid(format!("{:?} is not a position", form.get(name)))
+            .advice(format!("Use {POSITIONS}."))
+    })
+}
+
+/// The hidden field `zone` of a form. The script sets it to the browser's offset from UTC at the time in the field
+/// `of`. Without the script, all times are in UTC.
+fn zone_field(of: &str) -> Markup {
+    html! { input type="hidden" name="zone" data-zone-of=(of); }
 }
 
 /// A list of a topic's partitions to choose from. Its first option is `none`, which selects no partition.
@@ -130,6 +159,26 @@ mod tests {
             assert!(!is_public(path), "{path:?}");
         }
         assert!(is_public(&[""]) && is_public(&["topics", "t", "partitions"]));
+    }
+
+    #[test]
+    fn times_are_in_the_zone_of_the_page() {
+        for (text, zone, argument) in [
+            ("2026-12-23 08:10", "", "@2026-12-23T08:10:00Z"),
+            ("2026-12-23 08:10", "+05:45", "@2026-12-23T08:10:00+05:45"),
+            ("2026-12-23T08:10:05.250", "-08:00", "@2026-12-23T08:10:05.250-08:00"),
+            ("2026-12-23", "+01:00", "@2026-12-23T00:00:00+01:00"),
+            ("2026-12-23 08:10Z", "+01:00", "@2026-12-23T08:10:00Z"),
+            ("2026-12-23 08:10:00+02:00", "+01:00", "@2026-12-23T08:10:00+02:00"),
+            ("@1795401793", "+01:00", "@1795401793"),
+            ("1h", "+01:00", "1h"),
+            ("7", "+01:00", "7"),
+        ] {
+            let form = Fields::of(&[("from", text), ("zone", zone)]);
+            assert_eq!(position_argument(&form, "from"), argument);
+            assert!(parse_position(&form, "from").is_ok(), "{text}");
+        }
+        assert!(parse_position(&Fields::of(&[("from", "2026-12-23 25:00")]), "from").is_err());
     }
 
     #[test]

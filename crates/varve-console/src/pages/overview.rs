@@ -6,8 +6,8 @@ use varve_admin::text::{human_bytes, plural};
 use varve_api::v1::{GetClusterHealthResponse, Server, ServerState};
 
 use super::{rounded, time};
+use crate::activity::Activity;
 use crate::chart::chart;
-use crate::cluster::Activity;
 use crate::http::{Answer, Console};
 use crate::view::{Heading, Page, Problem, Severity, Tab, Visible, command, or_dash, sentence, state};
 
@@ -15,13 +15,13 @@ use crate::view::{Heading, Page, Problem, Severity, Tab, Visible, command, or_da
 const PROBLEMS_MAX: usize = 20;
 
 pub(crate) async fn page(console: &Console) -> Result<Answer, Problem> {
-    let cluster = console.cluster();
-    let servers = cluster.client.servers().await.map_err(|error| {
+    let client = console.client();
+    let servers = client.servers().await.map_err(|error| {
         let advice = "No server of the cluster answers. Start the servers, or check the network.";
         Problem::from(error).advice(advice)
     });
     let servers = servers?.servers;
-    let (health, activity) = join(cluster.client.cluster_health(), cluster.activity(&servers)).await;
+    let (health, activity) = join(client.cluster_health(), Activity::read(client, &servers, "")).await;
     let health = health.map_err(Problem::from);
     let (activity, metrics_problem) = match activity {
         Ok(activity) => (activity, None),
@@ -34,8 +34,11 @@ pub(crate) async fn page(console: &Console) -> Result<Answer, Problem> {
             @if let Some(problem) = &metrics_problem {
                 (problem)
             } @else {
-                (chart("Records per second", &activity.records, rounded))
-                (chart("Time to commit", &activity.latency, time))
+                (chart("Records per second", &activity.records(), rounded))
+                (chart("Time to commit", &activity.latency(), time))
+                @if activity.is_partial(&servers) {
+                    p .hint.wide { "The charts lack what a server did before it was stopped or restarted." }
+                }
             }
         }
         @if is_empty {
@@ -211,7 +214,7 @@ fn advice(health: &GetClusterHealthResponse, servers: &[Server]) -> Vec<&'static
 }
 
 fn table(servers: &[Server], activity: &Activity) -> Markup {
-    let bytes = |value: Option<f64>| or_dash(value, |value| human_bytes(value as u64));
+    let bytes = |value: Option<u64>| or_dash(value, human_bytes);
     html! {
         div .scroll {
             table .stack {
@@ -229,7 +232,7 @@ fn table(servers: &[Server], activity: &Activity) -> Markup {
                 }
                 tbody {
                     @for server in servers {
-                        @let metrics = activity.servers.get(&server.id);
+                        @let history = activity.server(server.id);
                         tr {
                             th scope="row" { (server.name) @if !server.rack.is_empty() { " (" (server.rack) ")" } }
                             td data-label="Address" { code { (server.rpc_addr) } }
@@ -237,9 +240,9 @@ fn table(servers: &[Server], activity: &Activity) -> Markup {
                             td .number data-label="Leads partitions" { (server.leaders) }
                             td .number data-label="Replicas" { (server.replicas) }
                             td .number data-label="Free disk" {
-                                (bytes(metrics.and_then(|metrics| metrics.disk_free_bytes)))
+                                (bytes(history.and_then(|history| history.disk_available_bytes)))
                             }
-                            td .number data-label="Memory" { (bytes(metrics.and_then(|metrics| metrics.memory_bytes))) }
+                            td .number data-label="Memory" { (bytes(history.and_then(|history| history.memory_bytes))) }
                         }
                     }
                 }

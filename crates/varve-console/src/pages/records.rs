@@ -1,26 +1,31 @@
 //! The records of a topic: lists, and one record as a whole.
 
 use std::collections::BTreeMap;
+use std::time::Instant;
 
 use hyper::StatusCode;
 use maud::{Markup, html};
-use varve_admin::position::{StartPosition, parse_start};
-use varve_admin::text::{count, human_bytes, plural};
+use varve_admin::position::StartPosition;
+use varve_admin::text::{count, human_bytes, human_count, plural};
 use varve_admin::time::{format_time, now_ms};
 use varve_admin::topics::record_count;
 use varve_api::time::{ms_from_timestamp, timestamp_from_ms};
 use varve_api::v1::read_from::Start;
 use varve_api::v1::{Partition, Record, Topic};
+use varve_client::Client;
 use varve_types::{TopicName, partition_of_key};
 
 use super::topic::{TopicTab, head};
-use super::{partition_choice, position_argument};
+use super::{parse_position, partition_choice, position_argument, zone_field};
 use crate::http::{Answer, Console, Fields};
 use crate::search::{
-    Cursor, Found, Listing, PARTITIONS_MAX, RECORDS_MAX, Search, format_cursor, parse_cursor, read_record,
+    Cursor, Found, Listing, PARTITIONS_MAX, RECORDS_MAX, SEARCH_TIME, Search, format_cursor, parse_cursor,
+    read_record,
 };
 use crate::value::{Format, preview, value};
-use crate::view::{Heading, Page, Problem, Tab, Visible, choice, command, field, pager, url};
+use crate::view::{
+    Heading, Page, Problem, Tab, Visible, choice, command, command_line, copyable, field, pager, quoted, url,
+};
 
 /// Bytes of a value in a list.
 const CUT_BYTES: usize = 16 * 1024;
@@ -41,20 +46,49 @@ enum Position {
     From(BTreeMap<u32, Start>),
 }
 
+/// The records that one request has read, and where the next one continues.
+#[derive(Debug)]
+struct Step {
+    /// The partitions, as [`rounds`] returns them.
+    rounds: Vec<Vec<u32>>,
+    /// The round that was read last. `position` is where it began, and `listing` tells where it continues.
+    round: usize,
+    position: Position,
+    listing: Listing,
+    /// These include the former steps of a search.
+    found: u64,
+    searched: u64,
+    /// Partitions that were left out, because no server has reported their end.
+    silent: usize,
+}
+
 pub(crate) async fn list(console: &Console, name: &TopicName, query: &Fields) -> Result<Answer, Problem> {
-    let client = &console.cluster().client;
-    let topic = client.describe_topic(name.as_str()).await?;
-    let search = search(name, query);
-    let partitions = partitions(&topic, &search, query)?;
+    let topic = console.client().describe_topic(name.as_str()).await?;
+    let records = records(console, &topic, &search(name, query), query).await;
+    let content = html! {
+        (head(console, &topic, TopicTab::Records))
+        (filter(&topic, query))
+        @match &records { Ok(records) => { (records) } Err(problem) => { (problem) } }
+    };
+    let mut page = Page::new(Tab::Topics, format!("{name}: records"), content);
+    page.reload_s = (records.is_ok() && !query.get("follow").is_empty()).then_some(3);
+    Ok(Answer::Page(page.with_status_of(records.err())))
+}
+
+/// The part of the page below the filter.
+async fn records(
+    console: &Console,
+    topic: &Topic,
+    search: &Search,
+    query: &Fields,
+) -> Result<Markup, Problem> {
+    let name = &search.topic;
     // A topic that was deleted and created again has other offsets.
     let is_same_topic = query.get("id") == topic.id;
     let since = parse_cursor(query.get("since")).filter(|_| is_same_topic).unwrap_or_default();
-    let position = position(&topic, &partitions, query, now_ms())?;
-    let listing = match &position {
-        Position::Before(before) => search.newest_first(client, before, &since).await?,
-        Position::From(from) => search.oldest_first(client, from).await?,
-    };
-    let follow = match &position {
+    let step = Step::read(console.client(), topic, search, query, &since).await?;
+    let listing = &step.listing;
+    let follow = match &step.position {
         Position::Before(ends) if !query.get("follow").is_empty() => {
             let ends = format_cursor(&newest_ends(&since, ends));
             let fields = [("follow", "1"), ("id", topic.id.as_str()), ("since", ends.as_str())];
@@ -63,14 +97,17 @@ pub(crate) async fn list(console: &Console, name: &TopicName, query: &Fields) ->
         _ => None,
     };
     let is_following = follow.is_some();
+    // The time limit can end a step before the page is full.
+    let is_searching = search.has_filter() && !is_following && step.is_incomplete();
+    let next = step.next_address(name, query, is_searching);
     // An empty partition matters only while the page follows new records.
     let can_have_records = |partition: &Partition| is_following || record_count(partition) != Some(0);
-    let mut omitted = topic.partitions.iter().filter(|partition| !partitions.contains(&partition.partition));
-    let is_partial = partitions.len() > 1 && omitted.any(can_have_records);
+    let is_omitted = |partition: &&Partition| !step.rounds[0].contains(&partition.partition);
+    let is_partial = step.rounds.len() == 1
+        && query.get("partition").is_empty()
+        && topic.partitions.iter().filter(is_omitted).any(can_have_records);
     let now = format_time(now_ms());
-    let content = html! {
-        (head(console, &topic, TopicTab::Records))
-        (filter(&topic, query))
+    Ok(html! {
         @if is_partial {
             p .note.warn { "These are the records of " (PARTITIONS_MAX) " partitions. Choose one to see the others." }
         }
@@ -80,28 +117,137 @@ pub(crate) async fn list(console: &Console, name: &TopicName, query: &Fields) ->
                 span role="status" { "New records appear at the top." }
             } @else {
                 a .button href=(address(name, query, &[("from", ""), ("follow", "1")])) { "Follow new records" }
-                span .muted { (summary(&listing, &search, &partitions, count_silent(&topic, &partitions, &position))) }
-            }
-        }
-        @if is_following || !listing.records.is_empty() {
-            div .list {
-                div .row aria-hidden="true" {
-                    span .number { "Partition" } span .number { "Offset" } span { "Time" noscript { " (UTC)" } } span { "Key" } span { "Value" }
-                }
-                ol #records data-follow=[follow.as_deref()] {
-                    @for found in &listing.records { (item(name, found, query, &now)) }
-                    @if !since.is_empty() && !listing.is_end {
-                        li .missing { (count(skipped(&listing, &since), "record")) " arrived too fast to be shown." }
-                    }
+                button #stop type="button" hidden { "Stop searching" }
+                span #summary .muted role="status" {
+                    @if is_searching { (step.progress(topic)) } @else { (step.summary(search)) }
+                    @if step.silent > 0 { " " (plural(step.silent, "partition")) " did not answer." }
                 }
             }
         }
-        @if !is_following { (page_links(name, query, &listing, &position)) }
-        (in_a_terminal(console, name, query))
-    };
-    let mut page = Page::new(Tab::Topics, format!("{name}: records"), content);
-    page.reload_s = is_following.then_some(3);
-    Ok(Answer::Page(page))
+        div .list {
+            div .row aria-hidden="true" {
+                span .number { "Partition" } span .number { "Offset" } span { "Time" noscript { " (UTC)" } } span { "Key" } span { "Value" }
+            }
+            ol #records data-follow=[follow.as_deref()] data-search=[next.as_deref().filter(|_| is_searching)] {
+                @for found in &listing.records { (item(name, found, query, &now)) }
+                @if !since.is_empty() && !listing.is_end {
+                    li .missing { (count(skipped(listing, &since), "record")) " arrived too fast to be shown." }
+                }
+            }
+        }
+        @if !is_following { div #pages { (page_links(name, query, &step.position, next, is_searching)) } }
+        (in_a_terminal(console, search, query, listing))
+    })
+}
+
+impl Step {
+    /// Reads one round after another, until the page is full or the time for a step has passed.
+    async fn read(
+        client: &Client,
+        topic: &Topic,
+        search: &Search,
+        query: &Fields,
+        since: &Cursor,
+    ) -> Result<Self, Problem> {
+        let start = Instant::now();
+        let number = |field| u64::from(query.get(field).parse::<u32>().unwrap_or(0));
+        let rounds = rounds(topic, search, query)?;
+        let mut round = (number("round") as usize).min(rounds.len() - 1);
+        let mut silent = number("silent") as usize;
+        let mut continued = cursor_position(topic, query);
+        let mut listing = Listing::default();
+        let position = loop {
+            let position = match continued.take() {
+                Some(position) => position,
+                None => {
+                    let (position, left_out) = first_position(topic, &rounds[round], query, now_ms())?;
+                    silent += left_out;
+                    position
+                }
+            };
+            let read = match &position {
+                Position::Before(before) => search.newest_first(client, before, since).await?,
+                Position::From(from) => search.oldest_first(client, from).await?,
+            };
+            listing.records.extend(read.records);
+            listing.searched += read.searched;
+            listing.next = read.next;
+            listing.is_end = read.is_end;
+            let is_last = round + 1 == rounds.len();
+            if is_last || !listing.is_end || listing.is_full() || start.elapsed() >= SEARCH_TIME {
+                break position;
+            }
+            round += 1;
+        };
+        let found = number("found") + listing.records.len() as u64;
+        let searched = listing.searched.saturating_add(query.get("searched").parse().unwrap_or(0));
+        Ok(Self { rounds, round, position, listing, found, searched, silent })
+    }
+
+    fn is_end(&self) -> bool {
+        self.listing.is_end && self.round + 1 == self.rounds.len()
+    }
+
+    /// Whether the page has room for more records, and more can be read.
+    fn is_incomplete(&self) -> bool {
+        !self.is_end() && self.found < RECORDS_MAX as u64
+    }
+
+    /// The address of the next step. A search that goes on also passes on its counts.
+    fn next_address(&self, name: &TopicName, query: &Fields, is_searching: bool) -> Option<String> {
+        let mut fields = match (self.listing.is_end, &self.position) {
+            _ if self.is_end() => return None,
+            (true, _) => vec![("round", (self.round + 1).to_string())],
+            (false, Position::Before(_)) => {
+                vec![("round", self.round.to_string()), ("before", format_cursor(&self.listing.next))]
+            }
+            (false, Position::From(_)) => {
+                vec![("round", self.round.to_string()), ("after", format_cursor(&self.listing.next))]
+            }
+        };
+        fields.push(("silent", self.silent.to_string()));
+        if is_searching {
+            fields.extend([("found", self.found.to_string()), ("searched", self.searched.to_string())]);
+        }
+        let fields = fields.iter().filter(|(_, value)| value != "0");
+        let fields: Vec<(&str, &str)> = fields.map(|(field, value)| (*field, value.as_str())).collect();
+        Some(address(name, query, &fields))
+    }
+
+    /// A sentence about the records in the list.
+    fn summary(&self, search: &Search) -> String {
+        let found = count(self.found, "record");
+        let place = match self.rounds.concat().as_slice() {
+            [one] => format!(" in partition {one}"),
+            _ => String::new(),
+        };
+        match (search.has_filter(), self.found) {
+            (true, _) => format!("{found} found{place}, among {} searched.", count(self.searched, "record")),
+            (false, 0) => format!("No records{place}."),
+            (false, _) => format!("{found}{place}."),
+        }
+    }
+
+    /// How far a search has come.
+    fn progress(&self, topic: &Topic) -> Markup {
+        let left = |number: &u32| {
+            let partition = topic.partitions.get(*number as usize)?;
+            match (self.listing.next.get(number), &self.position) {
+                (None, _) => record_count(partition),
+                (Some(next), Position::Before(_)) => {
+                    next.checked_sub(partition.log_start_offset.unwrap_or(0))
+                }
+                (Some(next), Position::From(_)) => partition.high_watermark?.checked_sub(*next),
+            }
+        };
+        let total = self.rounds[self.round..].iter().flatten().filter_map(left);
+        let total = total.fold(self.searched, u64::saturating_add);
+        html! {
+            progress value=(self.searched) max=(total.max(1)) aria-label="Searched records" {}
+            " Searched " (human_count(self.searched)) " of " (count(total, "record")) ": "
+            (human_count(self.found)) " found so far."
+        }
+    }
 }
 
 fn search(name: &TopicName, query: &Fields) -> Search {
@@ -110,26 +256,33 @@ fn search(name: &TopicName, query: &Fields) -> Search {
     Search { topic: name.clone(), key: bytes("key"), text: bytes("text") }
 }
 
-/// The partitions to read: the chosen one, that of the key, or all up to a limit.
-fn partitions(topic: &Topic, search: &Search, query: &Fields) -> Result<Vec<u32>, Problem> {
-    let total = u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX);
-    match (query.get("partition"), &search.key) {
-        ("", Some(key)) => Ok(vec![partition_of_key(key, total)]),
-        ("", None) => {
-            // Those with records first.
-            let mut all: Vec<&Partition> = topic.partitions.iter().collect();
-            all.sort_by_key(|partition| record_count(partition).unwrap_or(0) == 0);
-            Ok(all.into_iter().take(PARTITIONS_MAX).map(|partition| partition.partition).collect())
-        }
-        (chosen, _) => match chosen.parse::<u32>() {
-            Ok(partition) if partition < total => Ok(vec![partition]),
+/// The partitions to read, in rounds of partitions that are read together. There is at least one round.
+///
+/// A search reads all partitions. It begins with the one to which Java's clients and Varve's send its key. Other clients
+/// use other hashes, and partitions may have been added since. Any other list has only one round.
+fn rounds(topic: &Topic, search: &Search, query: &Fields) -> Result<Vec<Vec<u32>>, Problem> {
+    let total = u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX).max(1);
+    let chosen = query.get("partition");
+    if !chosen.is_empty() {
+        return match chosen.parse::<u32>() {
+            Ok(partition) if partition < total => Ok(vec![vec![partition]]),
             _ => Err(Problem::new(StatusCode::NOT_FOUND, format!("The topic has no partition {chosen}"))),
-        },
+        };
     }
+    let likely = search.key.as_ref().map(|key| partition_of_key(key, total));
+    if search.has_filter() && query.get("follow").is_empty() {
+        let others: Vec<u32> = (0..total).filter(|partition| Some(*partition) != likely).collect();
+        let others = others.chunks(PARTITIONS_MAX).map(<[u32]>::to_vec);
+        return Ok(likely.map(|partition| vec![partition]).into_iter().chain(others).collect());
+    }
+    // That of the key first, then those with records.
+    let mut all: Vec<&Partition> = topic.partitions.iter().collect();
+    all.sort_by_key(|found| (Some(found.partition) != likely, record_count(found).unwrap_or(0) == 0));
+    Ok(vec![all.into_iter().take(PARTITIONS_MAX).map(|partition| partition.partition).collect()])
 }
 
-/// Where to begin: at a cursor of another page, or at the position that the user has typed.
-fn position(topic: &Topic, partitions: &[u32], query: &Fields, now_ms: i64) -> Result<Position, Problem> {
+/// The position at which another page has ended, if the address has one.
+fn cursor_position(topic: &Topic, query: &Fields) -> Option<Position> {
     let cursor = |field| parse_cursor(query.get(field)).filter(|cursor| cursor.len() <= PARTITIONS_MAX);
     if let Some(mut before) = cursor("before") {
         // The cursor is beyond the end if the topic was deleted and created again. Servers would wait for its offsets.
@@ -140,31 +293,32 @@ fn position(topic: &Topic, partitions: &[u32], query: &Fields, now_ms: i64) -> R
                 *before = end.min(*before);
             }
         }
-        return Ok(Position::Before(before));
+        return Some(Position::Before(before));
     }
-    if let Some(after) = cursor("after") {
-        let from = after.into_iter().map(|(partition, offset)| (partition, Start::Offset(offset)));
-        return Ok(Position::From(from.collect()));
-    }
-    let from = match query.get("from") {
-        "" => StartPosition::End,
-        text => parse_start(&position_argument(text)).map_err(|_| {
-            let advice =
-                "Use start, an offset, a time such as 2026-11-23T02:43:13Z, or 1h for the last hour.";
-            Problem::invalid(format!("{text:?} is not a position")).advice(advice)
-        })?,
-    };
+    let from = cursor("after")?.into_iter().map(|(partition, offset)| (partition, Start::Offset(offset)));
+    Some(Position::From(from.collect()))
+}
+
+/// The position that the user has typed. Leaves out the partitions whose end no server has reported, because their reads
+/// would fail, and also returns their number.
+fn first_position(
+    topic: &Topic,
+    partitions: &[u32],
+    query: &Fields,
+    now_ms: i64,
+) -> Result<(Position, usize), Problem> {
+    let ends = topic.partitions.iter().filter(|partition| partitions.contains(&partition.partition));
+    let ends: Cursor =
+        ends.filter_map(|partition| Some((partition.partition, partition.high_watermark?))).collect();
+    let silent = partitions.len().saturating_sub(ends.len());
+    let from = if query.get("from").is_empty() { StartPosition::End } else { parse_position(query, "from")? };
     let start = match from {
         StartPosition::Start => Start::Offset(0),
         StartPosition::Offset(offset) => Start::Offset(offset),
         StartPosition::Time(time) => Start::Time(timestamp_from_ms(time.unix_ms(now_ms))),
-        StartPosition::End | StartPosition::Last(_) => {
-            let ends = topic.partitions.iter().filter(|partition| partitions.contains(&partition.partition));
-            let ends = ends.filter_map(|partition| Some((partition.partition, partition.high_watermark?)));
-            return Ok(Position::Before(ends.collect()));
-        }
+        StartPosition::End | StartPosition::Last(_) => return Ok((Position::Before(ends), silent)),
     };
-    Ok(Position::From(partitions.iter().map(|partition| (*partition, start)).collect()))
+    Ok((Position::From(ends.into_keys().map(|partition| (partition, start)).collect()), silent))
 }
 
 /// The offsets from which the next refresh shows new records. They never decrease, so that no record is shown twice:
@@ -180,7 +334,7 @@ fn newest_ends(since: &Cursor, ends: &Cursor) -> Cursor {
 
 /// The address of a list with the same filter as this one, except for `fields`.
 fn address(name: &TopicName, query: &Fields, fields: &[(&str, &str)]) -> String {
-    let kept = ["partition", "from", "key", "text", "view"];
+    let kept = ["partition", "from", "zone", "key", "text", "view"];
     let kept = kept.into_iter().filter(|kept| fields.iter().all(|(field, _)| field != kept));
     let mut all: Vec<(&str, &str)> = kept.map(|field| (field, query.raw(field))).collect();
     all.extend(fields);
@@ -192,40 +346,13 @@ fn filter(topic: &Topic, query: &Fields) -> Markup {
         form .bar action={ "/topics/" (topic.name) } role="search" {
             (partition_choice(topic, query.get("partition"), "all"))
             (field("from", "Start at offset or time", query.get("from"), ""))
+            (zone_field("from"))
             (field("key", "Key is", query.raw("key"), ""))
             (field("text", "Value contains", query.raw("text"), ""))
             (choice("view", "Show values as", query.get("view"), &Format::OPTIONS))
             button .main { "Show" }
         }
     }
-}
-
-/// Number of partitions that the list lacks, because no server has reported their end.
-fn count_silent(topic: &Topic, partitions: &[u32], position: &Position) -> usize {
-    let Position::Before(ends) = position else { return 0 };
-    let is_missing = |found: &&Partition| {
-        let number = found.partition;
-        found.high_watermark.is_none() && partitions.contains(&number) && !ends.contains_key(&number)
-    };
-    topic.partitions.iter().filter(is_missing).count()
-}
-
-/// A sentence about the records in the list, and another one if some partitions are missing.
-fn summary(listing: &Listing, search: &Search, partitions: &[u32], silent: usize) -> String {
-    let found = count(listing.records.len() as u64, "record");
-    let place = match partitions {
-        [one] => format!(" in partition {one}"),
-        _ => String::new(),
-    };
-    let mut summary = match (search.key.is_some() || search.text.is_some(), listing.records.is_empty()) {
-        (true, _) => format!("{found} found{place}, among {} searched.", count(listing.searched, "record")),
-        (false, true) => format!("No records{place}."),
-        (false, false) => format!("{found}{place}."),
-    };
-    if silent > 0 {
-        summary += &format!(" {} did not answer.", plural(silent, "partition"));
-    }
-    summary
 }
 
 /// Number of records between the last refresh and the oldest record that is shown.
@@ -310,41 +437,74 @@ fn shown_value(record: &Record, format: Format, bytes_max: usize) -> Markup {
     }
 }
 
-/// Links to the records before and after those of a list.
-fn page_links(name: &TopicName, query: &Fields, listing: &Listing, position: &Position) -> Markup {
-    let next = (!listing.is_end).then(|| format_cursor(&listing.next));
-    let is_search = !query.raw("key").is_empty() || !query.raw("text").is_empty();
-    // The time limit can end a search before the page is full.
-    let is_incomplete = is_search && listing.records.len() < RECORDS_MAX;
-    let label = |label: &'static str| if is_incomplete { "Search further" } else { label };
-    match position {
-        Position::Before(_) => {
-            let is_first = query.get("before").is_empty();
-            let newest = (!is_first).then(|| ("Newest records", address(name, query, &[])));
-            let oldest = is_first.then(|| ("Oldest records", address(name, query, &[("from", "start")])));
-            pager(
-                newest.or(oldest),
-                next.map(|next| (label("Older records"), address(name, query, &[("before", next.as_str())]))),
-            )
+/// Links to the records before and after those of a list. `next` is the address of the next step.
+fn page_links(
+    name: &TopicName,
+    query: &Fields,
+    position: &Position,
+    next: Option<String>,
+    is_searching: bool,
+) -> Markup {
+    let newest = ("Newest records", address(name, query, &[("from", "")]));
+    let (back, label) = match position {
+        Position::Before(_) if query.get("before").is_empty() && query.get("round").is_empty() => {
+            (("Oldest records", address(name, query, &[("from", "start")])), "Older records")
         }
-        Position::From(_) => pager(
-            Some(("Newest records", address(name, query, &[("from", "")]))),
-            next.map(|next| (label("Newer records"), address(name, query, &[("after", next.as_str())]))),
-        ),
-    }
+        Position::Before(_) => (newest, "Older records"),
+        Position::From(_) => (newest, "Newer records"),
+    };
+    pager(Some(back), next.map(|next| (if is_searching { "Search further" } else { label }, next)))
 }
 
-/// A command that prints records from the same position.
-fn in_a_terminal(console: &Console, name: &TopicName, query: &Fields) -> Markup {
-    let from = match query.get("from") {
-        "" => "-100".to_owned(),
-        from => position_argument(from),
+/// Commands that print the records of the page: those of its list, all that a search can find, or the new ones.
+fn in_a_terminal(console: &Console, search: &Search, query: &Fields, listing: &Listing) -> Markup {
+    let consume =
+        |flags: &[&str]| command_line(console, &[&["consume", search.topic.as_str()], flags].concat());
+    let is_following = !query.get("follow").is_empty();
+    let lines = if is_following || search.has_filter() {
+        let from = position_argument(query, "from");
+        let mut flags = match parse_position(query, "from") {
+            _ if is_following => vec!["--from", "end", "--follow"],
+            Ok(StartPosition::Offset(_)) => vec!["--from", &from, "--clamp"],
+            Ok(StartPosition::Time(_)) => vec!["--from", &from],
+            _ => Vec::new(),
+        };
+        if !query.get("partition").is_empty() {
+            flags.extend(["--partition", query.get("partition")]);
+        }
+        flags.extend(["-o", if search.has_filter() { "jsonl" } else { "table" }]);
+        vec![consume(&flags) + &jq_filter(query)]
+    } else {
+        // The list has consecutive records of each partition.
+        let mut ranges = BTreeMap::<u32, (u64, u64)>::new();
+        for Found { partition, record } in &listing.records {
+            let (from, until) = ranges.entry(*partition).or_insert((record.offset, 0));
+            *from = record.offset.min(*from);
+            *until = (record.offset + 1).max(*until);
+        }
+        let line = |(partition, (from, until)): (u32, (u64, u64))| {
+            let [partition, from, until] = [partition.into(), from, until].map(|number| number.to_string());
+            consume(&["--partition", &partition, "--from", &from, "--until", &until, "-o", "table"])
+        };
+        ranges.into_iter().map(line).collect()
     };
-    let mut words = vec!["consume", name.as_str(), "--from", &from, "-n", "100"];
-    if !query.get("partition").is_empty() {
-        words.extend(["--partition", query.get("partition")]);
+    html! { @if !lines.is_empty() { section .below { h2 { "In a terminal" } (copyable(&lines.join("\n"))) } } }
+}
+
+/// The end of a command line that selects the records of a search; empty without a search.
+fn jq_filter(query: &Fields) -> String {
+    let mut words = vec!["jq", "-c"];
+    let mut conditions = Vec::new();
+    for (field, condition) in [("key", ".key == $key"), ("text", r#"(.value // "" | contains($text))"#)] {
+        if !query.raw(field).is_empty() {
+            words.extend(["--arg", field, query.raw(field)]);
+            conditions.push(condition);
+        }
     }
-    html! { section .below { h2 { "In a terminal" } (command(console, &words)) } }
+    if conditions.is_empty() {
+        return String::new();
+    }
+    format!(" | {} 'select({})'", quoted(&words), conditions.join(" and "))
 }
 
 /// A record as a whole.
@@ -416,7 +576,7 @@ pub(crate) async fn file(
 }
 
 async fn find(console: &Console, name: &TopicName, partition: u32, offset: u64) -> Result<Record, Problem> {
-    let found = read_record(&console.cluster().client, name, partition, offset).await?;
+    let found = read_record(console.client(), name, partition, offset).await?;
     found.ok_or_else(|| {
         let message = format!("Partition {partition} of topic {name} has no record {offset}");
         Problem::new(StatusCode::NOT_FOUND, message).advice("It does not exist yet, or it was deleted.")
@@ -434,7 +594,11 @@ mod tests {
 
     #[test]
     fn positions_are_found() {
-        let find = |fields: &[(&str, &str)]| position(&topic(2), &[0, 1], &Fields::of(fields), 10_000);
+        let find = |fields: &[(&str, &str)]| {
+            let query = Fields::of(fields);
+            let first = || first_position(&topic(2), &[0, 1], &query, 10_000).map(|(position, _)| position);
+            cursor_position(&topic(2), &query).map_or_else(first, Ok)
+        };
         let both = |start| Position::From(BTreeMap::from([(0, start), (1, start)]));
         assert_eq!(find(&[]).ok(), Some(Position::Before(Cursor::from([(0, 10), (1, 10)]))));
         assert_eq!(find(&[("from", "start")]).ok(), Some(both(Start::Offset(0))));
@@ -452,17 +616,12 @@ mod tests {
     }
 
     #[test]
-    fn partition_that_does_not_answer_is_not_empty() {
-        let (name, query) = (TopicName::new("t").expect("a valid name"), Fields::default());
+    fn partition_that_does_not_answer_is_left_out() {
         let mut topic = topic(2);
         topic.partitions[1].high_watermark = None;
-        let shown = |query: &Fields| {
-            let position = position(&topic, &[0, 1], query, 0).expect("a valid position");
-            let silent = count_silent(&topic, &[0, 1], &position);
-            summary(&Listing::default(), &search(&name, query), &[0, 1], silent)
-        };
-        assert_eq!(shown(&query), "No records. 1 partition did not answer.");
-        assert_eq!(shown(&Fields::of(&[("from", "start")])), "No records.", "it is read itself");
+        let find = |from| first_position(&topic, &[0, 1], &Fields::of(&[("from", from)]), 0).ok();
+        assert_eq!(find(""), Some((Position::Before(Cursor::from([(0, 10)])), 1)));
+        assert_eq!(find("start"), Some((Position::From(BTreeMap::from([(0, Start::Offset(0))])), 1)));
     }
 
     #[test]
@@ -474,20 +633,45 @@ mod tests {
     }
 
     #[test]
-    fn a_key_selects_its_partition() {
+    fn a_search_reads_all_partitions() {
         let name = TopicName::new("t").expect("a valid name");
-        let select = |fields: &[(&str, &str)]| {
+        let select = |topic: &Topic, fields: &[(&str, &str)]| {
             let query = Fields::of(fields);
-            partitions(&topic(40), &search(&name, &query), &query)
+            rounds(topic, &search(&name, &query), &query).unwrap_or_default()
         };
-        assert_eq!(select(&[]).ok().map(|partitions| partitions.len()), Some(PARTITIONS_MAX));
-        let mut sparse = topic(40);
-        sparse.partitions[..39].iter_mut().for_each(|partition| partition.high_watermark = Some(0));
-        let found = partitions(&sparse, &search(&name, &Fields::default()), &Fields::default());
-        assert!(found.is_ok_and(|partitions| partitions.contains(&39)));
-        assert_eq!(select(&[("key", "k")]).ok(), Some(vec![partition_of_key(b"k", 40)]));
-        assert_eq!(select(&[("key", "k"), ("partition", "39")]).ok(), Some(vec![39]));
-        assert!(select(&[("partition", "40")]).is_err());
+        let mut topic = topic(40);
+        let sizes = |fields: &[(&str, &str)]| select(&topic, fields).iter().map(Vec::len).collect::<Vec<_>>();
+        assert_eq!(sizes(&[]), [PARTITIONS_MAX]);
+        assert_eq!(sizes(&[("text", "x")]), [PARTITIONS_MAX, 8]);
+        assert_eq!(sizes(&[("key", "k")]), [1, PARTITIONS_MAX, 7]);
+        assert_eq!(sizes(&[("key", "k"), ("follow", "1")]), [PARTITIONS_MAX]);
+        assert_eq!(select(&topic, &[("key", "k")])[0], [partition_of_key(b"k", 40)]);
+        assert_eq!(select(&topic, &[("key", "k"), ("partition", "39")]), [[39]]);
+        assert!(select(&topic, &[("partition", "40")]).is_empty());
+        topic.partitions[..39].iter_mut().for_each(|partition| partition.high_watermark = Some(0));
+        assert!(select(&topic, &[])[0].contains(&39));
+    }
+
+    #[test]
+    fn a_search_continues_with_its_progress() {
+        let name = TopicName::new("t").expect("a valid name");
+        let query = Fields::of(&[("key", "k")]);
+        let mut step = Step {
+            rounds: vec![vec![1], vec![0, 2]],
+            round: 0,
+            position: Position::Before(Cursor::from([(1, 10)])),
+            listing: Listing { next: Cursor::from([(1, 4)]), ..Listing::default() },
+            found: 1,
+            searched: 6,
+            silent: 0,
+        };
+        assert!(step.progress(&topic(3)).into_string().contains("Searched 6 of 30 records: 1 found so far."));
+        let next = |step: &Step| step.next_address(&name, &query, true);
+        assert_eq!(next(&step).as_deref(), Some("/topics/t?key=k&before=1%3A4&found=1&searched=6"));
+        step.listing.is_end = true;
+        assert_eq!(next(&step).as_deref(), Some("/topics/t?key=k&round=1&found=1&searched=6"));
+        step.round = 1;
+        assert_eq!(next(&step), None);
     }
 
     #[test]

@@ -57,7 +57,7 @@ pub(crate) async fn partitions(
     name: &TopicName,
     query: &Fields,
 ) -> Result<Answer, Problem> {
-    let client = &console.cluster().client;
+    let client = console.client();
     let topic = client.describe_topic(name.as_str()).await?;
     let servers = client.servers().await?.servers;
     let start: usize = query.get("start").parse().unwrap_or(0).min(topic.partitions.len());
@@ -138,7 +138,7 @@ pub(crate) async fn settings(
     name: &TopicName,
     form: Option<&Fields>,
 ) -> Result<Answer, Problem> {
-    let topic = console.cluster().client.describe_topic(name.as_str()).await?;
+    let topic = console.client().describe_topic(name.as_str()).await?;
     let problem = match form {
         None => None,
         Some(form) => match alter(console, name, form).await {
@@ -146,7 +146,7 @@ pub(crate) async fn settings(
             Err(problem) => Some(problem),
         },
     };
-    Ok(settings_page(console, &topic, form, problem))
+    Ok(settings_page(console, &topic, form, "", problem))
 }
 
 async fn alter(console: &Console, name: &TopicName, form: &Fields) -> Result<String, Problem> {
@@ -154,7 +154,7 @@ async fn alter(console: &Console, name: &TopicName, form: &Fields) -> Result<Str
     if request == (AlterTopicRequest { name: name.to_string(), ..AlterTopicRequest::default() }) {
         return Ok("Nothing was changed.".to_owned());
     }
-    console.cluster().client.alter_topic(request).await.map_err(Problem::of_change)?;
+    console.client().alter_topic(request).await.map_err(Problem::of_change)?;
     Ok(format!("Changed the settings of topic {name}."))
 }
 
@@ -182,10 +182,12 @@ fn alter_request(name: &TopicName, form: &Fields) -> Result<AlterTopicRequest, P
     })
 }
 
+/// `form` has the fields of the settings, and `confirm` the name for the deletion, if the user has sent them.
 fn settings_page(
     console: &Console,
     topic: &Topic,
     form: Option<&Fields>,
+    confirm: &str,
     problem: Option<Problem>,
 ) -> Answer {
     let settings = topic.effective_settings.unwrap_or_default();
@@ -226,7 +228,7 @@ fn settings_page(
         }
         section {
             h2 { "In a terminal" }
-            (command(console, &["topic", "alter", &topic.name, "--retention-age", "7d"]))
+            (command(console, &["topic", "describe", &topic.name]))
         }
         @if console.is_private() {
             form .card method="post" action={ (path) "/delete" } {
@@ -234,7 +236,7 @@ fn settings_page(
                 p { "This deletes the topic on all servers, with " (describe_records(topic)) ". It cannot be undone." }
                 (console.form_secret())
                 div .fields {
-                    (field("confirm", "Type the name of the topic to confirm", "", ""))
+                    (field("confirm", "Type the name of the topic to confirm", confirm, ""))
                     div { button .danger { "Delete the topic" } }
                 }
             }
@@ -251,12 +253,12 @@ fn exact_bytes(bytes: u64) -> String {
 }
 
 pub(crate) async fn delete(console: &Console, name: &TopicName, form: &Fields) -> Result<Answer, Problem> {
-    let client = &console.cluster().client;
+    let client = console.client();
     if form.get("confirm") != name.as_str() {
         let topic = client.describe_topic(name.as_str()).await?;
         let problem =
             Problem::invalid("The topic was not deleted").advice("The text that you typed is not its name.");
-        return Ok(settings_page(console, &topic, None, Some(problem)));
+        return Ok(settings_page(console, &topic, None, form.get("confirm"), Some(problem)));
     }
     client.delete_topic(name.as_str()).await.map_err(Problem::of_change)?;
     Ok(Answer::Changed { to: "/topics".to_owned(), notice: format!("Deleted topic {name}.") })

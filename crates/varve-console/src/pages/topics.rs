@@ -3,13 +3,15 @@
 use std::num::NonZeroU32;
 use std::time::Duration;
 
+use futures::future::join;
 use futures::{StreamExt, stream};
 use maud::{Markup, html};
 use varve_admin::text::{human_bytes, human_duration, parse_bytes, parse_duration, plural};
-use varve_admin::topics::{OK, records_cell, topic_bytes, topic_state};
-use varve_api::v1::{CreateTopicRequest, Server, Topic, TopicSettings};
+use varve_admin::topics::{OK, ReplicationCheck, records_cell, topic_bytes, topic_state};
+use varve_api::v1::{CreateTopicRequest, Partition, Server, Topic, TopicSettings};
 
 use super::{CALLS_AT_ONCE, DESCRIBE_TIMEOUT, ROWS_MAX, rounded};
+use crate::activity::Activity;
 use crate::http::{Answer, Console, Fields};
 use crate::view::{
     Heading, Page, Problem, Severity, Tab, command, field, or_dash, pager, rights_hint, state, url,
@@ -43,9 +45,9 @@ pub(super) const SETTINGS: [(&str, &str, &str, &str); 4] = [
 pub(super) const REPLICAS_HINT: &str = "1 to 7. With 3 replicas, the topic survives the loss of one server.";
 
 pub(crate) async fn list(console: &Console, query: &Fields) -> Result<Answer, Problem> {
-    let cluster = console.cluster();
+    let client = console.client();
     let (wanted, after) = (query.get("q"), query.get("after"));
-    let topics = cluster.client.list_topics().await?;
+    let topics = client.list_topics().await?;
     let total = topics.len();
     let names: Vec<String> =
         topics.into_iter().map(|topic| topic.name).filter(|name| name.contains(wanted)).collect();
@@ -53,13 +55,14 @@ pub(crate) async fn list(console: &Console, query: &Fields) -> Result<Answer, Pr
     let page: Vec<String> = names[start..].iter().take(ROWS_MAX).cloned().collect();
     let next = page.last().filter(|_| names.len() > start + page.len()).cloned();
 
-    let servers = cluster.client.servers().await?.servers;
-    let activity = cluster.activity(&servers).await.unwrap_or_default();
+    let servers = client.servers().await?.servers;
     let described = stream::iter(page).map(|name| async move {
-        let topic = tokio::time::timeout(DESCRIBE_TIMEOUT, cluster.client.describe_topic(&name)).await;
+        let topic = tokio::time::timeout(DESCRIBE_TIMEOUT, client.describe_topic(&name)).await;
         (name, topic.ok().and_then(Result::ok))
     });
-    let rows: Vec<(String, Option<Topic>)> = described.buffered(CALLS_AT_ONCE).collect().await;
+    let rows = described.buffered(CALLS_AT_ONCE).collect::<Vec<(String, Option<Topic>)>>();
+    let (rows, activity) = join(rows, Activity::read(client, &servers, "")).await;
+    let activity = activity.unwrap_or_default();
     let create =
         html! { @if console.is_private() { a .button.main href="/create-topic" { "Create a topic" } } };
     let content = html! {
@@ -101,7 +104,7 @@ pub(crate) async fn list(console: &Console, query: &Fields) -> Result<Answer, Pr
                         }
                         tbody {
                             @for (name, topic) in &rows {
-                                @let rates = activity.topics.get(name);
+                                @let rates = activity.topic(name);
                                 tr {
                                     th scope="row" { a .name-cut title=(name) href={ "/topics/" (name) } { (name) } }
                                     @if let Some(topic) = topic {
@@ -109,7 +112,7 @@ pub(crate) async fn list(console: &Console, query: &Fields) -> Result<Answer, Pr
                                         td .number data-label="Produced" { (per_second(rates.map(|rates| rates.produced))) }
                                         td .number data-label="Consumed" { (per_second(rates.map(|rates| rates.consumed))) }
                                         td data-label="Keeps records" { (retention(topic)) }
-                                        td data-label="State" { (state_markup(topic, &servers)) }
+                                        td data-label="State" { (short_state(topic, &servers)) }
                                     } @else {
                                         td colspan="7" { "You may not see its details, or the servers did not answer in time." }
                                     }
@@ -164,6 +167,32 @@ pub(super) fn state_markup(topic: &Topic, servers: &[Server]) -> Markup {
     state(severity, &text)
 }
 
+/// The state of a topic in a few words, for a narrow column. A problem is a link to the partitions.
+fn short_state(topic: &Topic, servers: &[Server]) -> Markup {
+    let details = topic_state(topic, servers);
+    let replication = ReplicationCheck::new(servers, topic.replication_factor);
+    let count = |has_problem: &dyn Fn(&Partition) -> bool| {
+        topic.partitions.iter().filter(|partition| has_problem(partition)).count()
+    };
+    let problems = [
+        (count(&|partition| partition.leader.is_none()), Severity::Bad, "without a leader"),
+        (count(&|partition| replication.is_under_replicated(partition)), Severity::Warn, "under-replicated"),
+        (count(&|partition| !partition.failed.is_empty()), Severity::Warn, "with a failed replica"),
+        (count(&|partition| !partition.leaving.is_empty()), Severity::Warn, "moving"),
+        (count(&|partition| replication.state(partition) != OK), Severity::Warn, "not answering"),
+    ];
+    html! {
+        @match problems.into_iter().find(|(count, ..)| *count > 0) {
+            None => { (state(Severity::Good, OK)) }
+            Some((count, severity, problem)) => {
+                a .unbroken href={ "/topics/" (topic.name) "/partitions" } title=(details) {
+                    (state(severity, &format!("{count} {problem}")))
+                }
+            }
+        }
+    }
+}
+
 /// The form for a new topic, and its result.
 pub(crate) async fn create(console: &Console, form: Option<&Fields>) -> Result<Answer, Problem> {
     let empty = Fields::default();
@@ -212,7 +241,7 @@ async fn try_create(console: &Console, form: &Fields) -> Result<Topic, Problem> 
         replication_factor: parse_number(form, "replication-factor")?.unwrap_or(0),
         settings: Some(parse_settings(form)?),
     };
-    console.cluster().client.create_topic(request).await.map_err(Problem::of_change)
+    console.client().create_topic(request).await.map_err(Problem::of_change)
 }
 
 /// The fields with settings; `value` returns the text of each.
@@ -252,8 +281,6 @@ pub(super) fn parse_settings(form: &Fields) -> Result<TopicSettings, Problem> {
 
 #[cfg(test)]
 mod tests {
-    use varve_api::v1::Partition;
-
     use super::*;
 
     #[test]

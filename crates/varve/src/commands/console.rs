@@ -7,7 +7,7 @@ use std::process::Stdio;
 use clap::Args;
 use tokio::net::TcpListener;
 use tokio::process::Command;
-use varve_console::{CALL_TIMEOUT, Console, Settings};
+use varve_console::{ATTEMPT_TIMEOUT, CALL_TIMEOUT, Console, Settings};
 
 use crate::cli::{ConnectArgs, Verbosity};
 use crate::commands::connection::Connection;
@@ -57,7 +57,9 @@ fn loopback(text: &str) -> Result<SocketAddr, String> {
 /// Serves the console until it is interrupted.
 pub(crate) async fn run(args: ConsoleArgs, verbosity: Verbosity) -> Result<(), Failure> {
     let timeout = args.connect.timeout.min(CALL_TIMEOUT);
-    let connection = Connection::open_with_timeout(&args.connect, timeout).await?;
+    let connection =
+        Connection::open_with(&args.connect, timeout, |client| client.attempt_timeout(ATTEMPT_TIMEOUT))
+            .await?;
     // Only after connecting: until then, a signal ends the process at once.
     let interrupt = Interrupt::install(1)?;
     let listener = listen(args.listen).await?;

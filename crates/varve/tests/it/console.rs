@@ -67,6 +67,46 @@ fn any_address_gets_an_answer() {
     }
 }
 
+/// librdkafka sends a key to another partition than Java's clients do.
+#[test]
+fn a_key_is_found_in_any_partition() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = Server::start(dir.path());
+    server.run(&["topic", "create", "t", "--partitions", "3"]).ok();
+    for partition in ["0", "1", "2"] {
+        server.produce(&["t", "--partition", partition, "-K", ":"], b"k:a\nother:b\n");
+    }
+    let console = Console::start(&server);
+    let mut answer = console.get("/topics/t?key=k");
+    // On a slow machine, the search takes several steps.
+    while let Some((_, rest)) = answer.split_once("data-search=\"") {
+        answer = console.get(&rest.split('"').next().unwrap().replace("&amp;", "&"));
+    }
+    assert!(answer.contains("3 records found, among 6 records searched"), "{answer}");
+}
+
+#[test]
+fn forms_keep_invalid_input() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = Server::start(dir.path());
+    server.produce(&["t"], b"a\n");
+    let console = Console::start(&server);
+    for path in ["/topics/t?from=soon&key=kept", "/group/reset?name=g&topic=a+b&to=kept"] {
+        let answer = console.get(path);
+        assert!(answer.starts_with("HTTP/1.1 422 ") && answer.contains("value=\"kept\""), "{path}: {answer}");
+    }
+}
+
+#[test]
+fn charts_show_what_happened_before_the_console_started() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = Server::start(dir.path());
+    server.produce(&["t"], &b"a\n".repeat(70));
+    let console = Console::start(&server);
+    // The average of an interval of ten seconds.
+    crate::support::wait_until("the chart has the records", || console.get("/").contains(">7.0</td>"));
+}
+
 #[test]
 fn a_stopped_cluster_is_explained() {
     let dir = tempfile::tempdir().unwrap();
