@@ -5,9 +5,11 @@ use std::sync::{Arc, PoisonError, RwLock};
 
 use tokio::sync::watch;
 use tokio::task::coop::consume_budget;
+use varve_env::Blocking;
 
 use crate::action::{Action, Object, OwnedObject};
-use crate::limits::RULES_PER_BUDGET_UNIT;
+use crate::cache::DecisionCache;
+use crate::limits::INLINE_RULES_MAX;
 use crate::policy::Policy;
 use crate::rule::Decision;
 
@@ -17,32 +19,72 @@ pub struct Authorizer(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
-    current: RwLock<Arc<Policy>>,
+    current: RwLock<Arc<CachedPolicy>>,
     /// The generation of `current`, which streams read for each batch.
     generation: AtomicU64,
     changes: watch::Sender<u64>,
+    blocking: Blocking,
+}
+
+/// A policy with its cached decisions. A compiled policy caches none.
+#[derive(Debug)]
+struct CachedPolicy {
+    policy: Policy,
+    cache: DecisionCache,
+}
+
+impl CachedPolicy {
+    fn new(policy: Policy) -> Arc<Self> {
+        Arc::new(Self { policy, cache: DecisionCache::default() })
+    }
+
+    /// Looks into the cache again: after a change of the policy, many waiting reads need the same decision.
+    fn decide(&self, subject: &str, object: Object<'_>, action: Action) -> Decision {
+        self.cache.get(subject, object, action).unwrap_or_else(|| {
+            let decision = self.policy.decide(subject, object, action);
+            self.cache.put(subject, object, action, decision.clone());
+            decision
+        })
+    }
 }
 
 impl Authorizer {
     /// Starts with a policy.
     #[must_use]
     pub fn new(policy: Policy) -> Self {
+        Self::with_blocking(policy, Blocking::Pool)
+    }
+
+    /// Starts with a policy. Expensive decisions run with `blocking`.
+    pub(crate) fn with_blocking(policy: Policy, blocking: Blocking) -> Self {
         let (changes, _) = watch::channel(0);
-        Self(Arc::new(Inner {
-            current: RwLock::new(Arc::new(policy)),
-            generation: AtomicU64::new(0),
-            changes,
-        }))
+        let current = RwLock::new(CachedPolicy::new(policy));
+        Self(Arc::new(Inner { current, generation: AtomicU64::new(0), changes, blocking }))
     }
 
     /// Decides whether a subject may do this, and returns the reason. After many decisions in a row, this yields to
-    /// other tasks, because a request can name thousands of objects.
+    /// other tasks, because a request can name thousands of objects. Decisions that need Casbin are cached, and run
+    /// on another thread if they compare many rules.
     pub async fn decide(&self, subject: &str, object: Object<'_>, action: Action) -> Decision {
-        let policy = self.current();
-        for _ in 0..=policy.unindexed_rules() / RULES_PER_BUDGET_UNIT {
-            consume_budget().await;
+        consume_budget().await;
+        let current = self.current();
+        if current.policy.is_compiled() {
+            return current.policy.decide(subject, object, action);
         }
-        policy.decide(subject, object, action)
+        if let Some(decision) = current.cache.get(subject, object, action) {
+            return decision;
+        }
+        let rules = current.policy.rule_count(subject, object);
+        if rules <= INLINE_RULES_MAX {
+            // A task yields after 128 units of its budget.
+            for _ in 0..rules {
+                consume_budget().await;
+            }
+            return current.decide(subject, object, action);
+        }
+        let subject = subject.to_owned();
+        let object = OwnedObject::from(object);
+        self.0.blocking.run(move || current.decide(&subject, object.borrowed(), action)).await
     }
 
     /// Decides as [`Self::decide`], for a stream that must end when a later policy denies the action.
@@ -61,7 +103,7 @@ impl Authorizer {
 
     /// Replaces the policy, and notifies streams.
     pub fn replace(&self, policy: Policy) {
-        let next = Arc::new(policy);
+        let next = CachedPolicy::new(policy);
         let mut current = self.0.current.write().unwrap_or_else(PoisonError::into_inner);
         *current = next;
         // Changed under the lock, so that a reader of this generation gets this policy or a later one.
@@ -81,11 +123,11 @@ impl Authorizer {
 
     /// Accesses the current policy.
     pub fn with_policy<T>(&self, f: impl FnOnce(&Policy) -> T) -> T {
-        f(&self.current())
+        f(&self.current().policy)
     }
 
     #[inline]
-    fn current(&self) -> Arc<Policy> {
+    fn current(&self) -> Arc<CachedPolicy> {
         Arc::clone(&self.0.current.read().unwrap_or_else(PoisonError::into_inner))
     }
 }

@@ -5,19 +5,23 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::action::{ANY, Action, GROUP_PREFIX, Object};
-use crate::model::{Condition, Model, ModelEffect, Request};
+use crate::error::Problem;
+use crate::model::{CustomMatcher, Matcher, Model, ModelEffect, Request, StandardMatcher};
 use crate::roles::Roles;
-use crate::rule::{Basis, Decision, Effect, Rule};
+use crate::rule::{Basis, Decision, Effect, RoleLink, Rule};
 
 /// A model with its rules and roles. The indexes only select the rules that can match, and the matcher decides.
 pub(crate) struct Engine {
-    matcher: Condition,
+    matcher: RuleMatcher,
     effect: ModelEffect,
     pub(crate) roles: Roles,
     /// The rules by their subject or role. If the matcher can also match rules for other subjects, `*` has all rules.
     by_subject: BTreeMap<String, ObjectIndex>,
-    /// The most rules that a decision compares because an index is not usable with the matcher.
-    pub(crate) unindexed_rules: usize,
+}
+
+enum RuleMatcher {
+    Standard(StandardMatcher),
+    Custom(Box<CustomMatcher>),
 }
 
 /// Rules by their object.
@@ -55,18 +59,30 @@ impl ObjectIndex {
 }
 
 impl Engine {
-    pub(crate) fn new(model: Model, rules: &[Arc<Rule>], roles: Roles) -> Self {
+    pub(crate) fn new(
+        model: Model,
+        rules: &[Arc<Rule>],
+        links: &[RoleLink],
+        roles: Roles,
+    ) -> Result<Self, Problem> {
         let Model { matcher, effect, .. } = model;
-        let requires_subject = matcher.requires_subject();
-        let requires_object = matcher.requires_object();
+        let Matcher { requires_subject, requires_object, standard, .. } = matcher;
+        let matcher = match standard {
+            Some(standard) => RuleMatcher::Standard(standard),
+            None => RuleMatcher::Custom(Box::new(CustomMatcher::new(&matcher, links)?)),
+        };
         let mut by_subject: BTreeMap<String, ObjectIndex> = BTreeMap::new();
         for rule in rules {
             let subject = if requires_subject { &rule.subject } else { ANY };
             let object = if requires_object { &rule.object } else { ANY };
             by_subject.entry(subject.to_owned()).or_default().insert(object, Arc::clone(rule));
         }
-        let unindexed_rules = if requires_subject && requires_object { 0 } else { rules.len() };
-        Self { matcher, effect, roles, by_subject, unindexed_rules }
+        Ok(Self { matcher, effect, roles, by_subject })
+    }
+
+    /// Whether decisions need no Casbin.
+    pub(crate) fn is_compiled(&self) -> bool {
+        matches!(self.matcher, RuleMatcher::Standard(_))
     }
 
     /// Prepares decisions about a subject. `file` is the name of the policy in their reasons.
@@ -95,6 +111,17 @@ impl SubjectEvaluator<'_> {
             Object::Topic(topic) => self.decide_on_name(topic, action),
             Object::Group(group) => self.decide_on_name(&format!("{GROUP_PREFIX}{group}"), action),
             Object::SomeTopic => self.decide_on_some_topic(action),
+        }
+    }
+
+    /// About the number of rules that a decision compares for each action.
+    pub(crate) fn rule_count(&self, object: Object<'_>) -> usize {
+        let count = |name: &str| self.candidates(name).count() + self.candidates(ANY).count();
+        match object {
+            Object::Cluster => self.candidates(ANY).count(),
+            Object::Topic(topic) => count(topic),
+            Object::Group(group) => count(&format!("{GROUP_PREFIX}{group}")),
+            Object::SomeTopic => self.indexes.iter().flat_map(|index| index.all()).count().pow(2),
         }
     }
 
@@ -167,9 +194,12 @@ impl SubjectEvaluator<'_> {
     /// Decides as Casbin does. The reason is the first rule that denies, if that is decisive, or else the first that
     /// matches.
     fn evaluate_name(&self, object: &str, action: Action) -> Decision {
-        let Engine { matcher, effect, roles, .. } = self.engine;
+        let Engine { matcher, effect, .. } = self.engine;
         let request = Request { subject: self.subject, roles: &self.roles, object, action: action.as_str() };
-        let matching = self.candidates(object).filter(|rule| matcher.holds(&request, rule, roles));
+        let matching = self.candidates(object).filter(|rule| match matcher {
+            RuleMatcher::Standard(matcher) => matcher.matches(&request, rule),
+            RuleMatcher::Custom(matcher) => matcher.matches(&request, rule),
+        });
         let allows = |rule: &Rule| rule.effect == Effect::Allow;
         let decisive = match effect {
             // With `Allow`, a policy has no rules that deny.

@@ -2,8 +2,9 @@
 //!
 //! A [`Policy`] consists of a model and a list of rules. Invalid policies are rejected with the line of the
 //! error. It decides whether a subject may perform an [`Action`] on an [`Object`], and returns the decisive
-//! rule. Both files have the format of Casbin, and a test compares the decisions with Casbin's. An [`Authorizer`]
-//! holds the current policy, and notifies streams of changes. A [`PolicyWatcher`] reloads the policy when its files change.
+//! rule. Both files have the format of Casbin. Rules are indexed by subject and object. Standard matchers are
+//! compiled to plain comparisons, and Casbin evaluates all others. An [`Authorizer`] holds the current policy, caches
+//! Casbin's decisions, and notifies streams of changes. A [`PolicyWatcher`] reloads the policy when its files change.
 //! [`RPCS`] lists the required permission of each RPC.
 //!
 //! This crate must not depend on the network, gRPC, certificates, Raft or topics: it only evaluates names.
@@ -11,6 +12,7 @@
 
 mod action;
 mod authorizer;
+mod cache;
 mod engine;
 mod error;
 mod limits;

@@ -6,7 +6,7 @@ pub const POLICY_FILE_BYTES_MAX: u64 = 1024 * 1024;
 /// Limit of a model file, in bytes.
 pub(crate) const MODEL_FILE_BYTES_MAX: u64 = 16 * 1024;
 
-/// Limit of nested brackets in a matcher. They are parsed recursively.
+/// Limit of nested brackets in a matcher. Casbin parses them recursively without a limit.
 pub(crate) const NESTED_BRACKETS_MAX: usize = 16;
 
 /// Limit of a line, and of a matcher that spans several lines, in bytes.
@@ -15,8 +15,11 @@ pub(crate) const LINE_BYTES_MAX: usize = 1024;
 /// Limit of rules and role links together.
 pub(crate) const RULES_MAX: usize = 10_000;
 
-/// Number of rules whose comparison counts as one unit of a task's budget. A task yields after 128 units.
-pub(crate) const RULES_PER_BUDGET_UNIT: usize = 64;
+/// Limit of rules that Casbin compares for a decision without another thread.
+pub(crate) const INLINE_RULES_MAX: usize = 32;
+
+/// Limit of cached decisions: enough for clients that list all topics. With the longest names, they take about 20 MiB.
+pub(crate) const CACHED_DECISIONS_MAX: usize = 30_000;
 
 /// Limit of role links from a subject to its highest role. Casbin searches ten levels, with the subject as the
 /// first, and ignores roles above them.

@@ -1,12 +1,14 @@
 //! Models: how rules are compared with requests.
 
 mod conf;
+mod custom;
 mod matcher;
 
 use std::sync::Arc;
 
+pub(crate) use self::custom::CustomMatcher;
 use self::matcher::RuleFeatures;
-pub(crate) use self::matcher::{Condition, Request};
+pub(crate) use self::matcher::{Matcher, Request, StandardMatcher};
 use crate::error::{PolicyError, Problem};
 
 /// The default model: exact topics, prefixes and `*`, roles, and rules that deny, which take precedence.
@@ -35,7 +37,7 @@ const DEFAULT_MODEL_NAME: &str = "the default model";
 pub struct Model {
     pub(crate) fields: Vec<Field>,
     pub(crate) effect: ModelEffect,
-    pub(crate) matcher: Condition,
+    pub(crate) matcher: Matcher,
     pub(crate) features: RuleFeatures,
 }
 
@@ -80,7 +82,10 @@ impl Model {
             model_effect(&effect_setting.value).map_err(|error| problem(effect_setting.line, error))?;
         let matcher = conf.required(&file, conf::MATCHERS)?;
         let (condition, features) =
-            matcher::parse(&matcher.value).map_err(|error| problem(matcher.line, error))?;
+            matcher::read(&matcher.value).map_err(|error| problem(matcher.line, error))?;
+        if condition.standard.is_none() {
+            CustomMatcher::check(&condition).map_err(|error| problem(matcher.line, error))?;
+        }
         if let Some(roles) = conf.optional(conf::ROLES) {
             if compact(&roles.value) != "_,_" {
                 return Err(problem(roles.line, Problem::RoleShape));

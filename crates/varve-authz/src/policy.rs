@@ -38,7 +38,8 @@ impl Policy {
     pub fn parse(model: Model, file: &str, text: &str) -> Result<Self, PolicyError> {
         let file: Arc<str> = file.into();
         let lines::Lines { rules, links } = lines::read(&file, text, &model)?;
-        let engine = Engine::new(model, &rules, Roles::of(&file, &links)?);
+        let engine = Engine::new(model, &rules, &links, Roles::of(&file, &links)?)
+            .map_err(|problem| PolicyError::new(&file, None, problem))?;
         Ok(Self { file, rules, engine })
     }
 
@@ -83,9 +84,14 @@ impl Policy {
         self.rules.iter().filter_map(applicable).collect()
     }
 
-    /// The most rules that a decision compares in vain. 0 for usual models.
-    pub(crate) fn unindexed_rules(&self) -> usize {
-        self.engine.unindexed_rules
+    /// Whether the matcher is standard, so that all decisions are cheap.
+    pub(crate) fn is_compiled(&self) -> bool {
+        self.engine.is_compiled()
+    }
+
+    /// About the number of rules that a decision compares.
+    pub(crate) fn rule_count(&self, subject: &str, object: Object<'_>) -> usize {
+        self.engine.evaluator(&self.file, subject).rule_count(object)
     }
 }
 

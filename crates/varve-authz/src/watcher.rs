@@ -51,7 +51,7 @@ impl PolicyWatcher {
     /// If a file is unreadable or invalid. The error contains the line.
     pub fn start(source: PolicySource, blocking: Blocking) -> Result<(Authorizer, Self), PolicyError> {
         let contents = source.read()?;
-        let authorizer = Authorizer::new(source.compile(&contents)?);
+        let authorizer = Authorizer::with_blocking(source.compile(&contents)?, blocking);
         let watcher = Self { authorizer: authorizer.clone(), source, in_use: contents, blocking };
         Ok((authorizer, watcher))
     }

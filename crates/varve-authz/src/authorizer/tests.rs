@@ -86,7 +86,7 @@ async fn many_decisions_let_other_tasks_run() {
 
 #[tokio::test]
 async fn few_expensive_decisions_let_other_tasks_run() {
-    let rules: String = (0..64 * RULES_PER_BUDGET_UNIT).map(|at| format!("p, a, t{at}, produce\n")).collect();
+    let rules: String = (0..16 * INLINE_RULES_MAX).map(|at| format!("p, a, t{at}, produce\n")).collect();
     // With this matcher, each rule can match each request.
     let model =
         Model::parse("model.conf", &DEFAULT_MODEL.replace("m = ", "m = r.sub == \"root\" || ")).unwrap();
@@ -96,4 +96,25 @@ async fn few_expensive_decisions_let_other_tasks_run() {
         assert!(!authorizer.decide("a", Object::Topic(topic), Action::Describe).await.allowed);
     }
     assert!(other.is_finished());
+}
+
+#[tokio::test]
+async fn decisions_of_casbin_are_cached_until_the_policy_changes() {
+    let text = DEFAULT_MODEL.replace("m = ", "m = r.sub != \"mallory\" && ");
+    let model = Model::parse("model.conf", &text).unwrap();
+    // The second policy needs another thread.
+    for roles in [1, INLINE_RULES_MAX + 1] {
+        let custom = |effect: &str| {
+            let lines = (0..roles).map(|at| format!("p, r{at}, t, produce, {effect}\ng, a, r{at}"));
+            Policy::parse(model.clone(), "policy.csv", &lines.collect::<Vec<_>>().join("\n")).unwrap()
+        };
+        let authorizer = Authorizer::new(custom("allow"));
+        let topic = Object::Topic("t");
+        let decision = authorizer.decide("a", topic, Action::Produce).await;
+        assert!(decision.allowed);
+        assert_eq!(authorizer.current().cache.get("a", topic, Action::Produce), Some(decision));
+        assert!(!authorizer.decide("a", Object::Group("t"), Action::Produce).await.allowed);
+        authorizer.replace(custom("deny"));
+        assert!(!authorizer.decide("a", topic, Action::Produce).await.allowed);
+    }
 }

@@ -3,7 +3,6 @@ use futures::executor::block_on;
 use proptest::prelude::*;
 
 use super::*;
-use crate::rule::RoleLink;
 
 const FILE: &str = "policy.csv";
 
@@ -41,7 +40,8 @@ fn engine(model: &str, rows: &[Row], links: &[(String, String)]) -> Engine {
     let rules: Vec<_> = rows.iter().enumerate().map(rule).map(Arc::new).collect();
     let links: Vec<_> =
         links.iter().cloned().map(|(member, role)| RoleLink { line: 0, member, role }).collect();
-    Engine::new(Model::parse("model.conf", model).unwrap(), &rules, Roles::of(&FILE.into(), &links).unwrap())
+    let roles = Roles::of(&FILE.into(), &links).unwrap();
+    Engine::new(Model::parse("model.conf", model).unwrap(), &rules, &links, roles).unwrap()
 }
 
 fn casbin(model: &str, rows: &[Row], links: &[(String, String)]) -> Enforcer {
@@ -57,17 +57,19 @@ fn casbin(model: &str, rows: &[Row], links: &[(String, String)]) -> Enforcer {
     enforcer
 }
 
-/// Matchers as people write them, and any others, with few brackets so that the precedence of operators matters.
-fn matchers() -> impl Strategy<Value = String> {
-    const SUBJECT: &str =
-        r#"r\.sub == p\.sub|g\(r\.sub, p\.sub\)|\("\*" == p\.sub \|\| g\(r\.sub, p\.sub\)\)"#;
+/// Standard matchers, which are marked with `true`, and any others, with few brackets so that the precedence of
+/// operators matters.
+fn matchers() -> impl Strategy<Value = (String, bool)> {
+    const SUBJECT: &str = r#"r\.sub == p\.sub|g\(r\.sub, p\.sub\)|\("\*" == p\.sub \|\| (g\(r\.sub, p\.sub\)|p\.sub == r\.sub)\)"#;
     const OBJECT: &str =
         r#"p\.obj == r\.obj|keyMatch\(r\.obj, p\.obj\)|\(p\.obj == "\*" \|\| r\.obj == p\.obj\)"#;
+    const ACTION: &str =
+        r#"r\.act == p\.act|\(keyMatch\(r\.act, p\.act\)\)|\(r\.act == p\.act \|\| p\.act == "\*"\)"#;
     const TEXT: &str = r#"[rp]\.(sub|obj|act)|"(a|r1|x|x\*|\*|produce|)""#;
     let comparison = prop_oneof![
         SUBJECT,
         OBJECT,
-        Just("r.act == p.act".to_owned()),
+        ACTION,
         (TEXT, "==|!=", TEXT).prop_map(|(left, operator, right)| format!("{left} {operator} {right}")),
         ("g|keyMatch", TEXT, TEXT).prop_map(|(function, left, right)| format!("{function}({left}, {right})")),
     ];
@@ -80,11 +82,13 @@ fn matchers() -> impl Strategy<Value = String> {
             2 => ("!?", inner).prop_map(|(not, inner)| format!("{not}({inner})")),
         ]
     });
+    let standard = [SUBJECT, OBJECT, ACTION].prop_map(Vec::from).prop_shuffle();
     prop_oneof![
-        Just(DEFAULT_MATCHER.to_owned()),
-        (SUBJECT, OBJECT, any.clone())
-            .prop_map(|(subject, object, rest)| format!("{subject} && {object} && {rest}")),
-        any,
+        1 => Just((DEFAULT_MATCHER.to_owned(), true)),
+        3 => standard.clone().prop_map(|conditions| (conditions.join(" && "), true)),
+        2 => (standard, any.clone())
+            .prop_map(|(conditions, rest)| (format!("{} && {rest}", conditions.join(" && ")), false)),
+        2 => any.prop_map(|matcher| (matcher, false)),
     ]
 }
 
@@ -97,7 +101,7 @@ proptest! {
     #[test]
     fn decisions_are_those_of_casbin(
         effect in prop::sample::select(&EFFECTS[..]),
-        matcher in matchers(),
+        (matcher, is_standard) in matchers(),
         mut rows in rows(),
         links in prop::collection::btree_set(("[abx]", "r[12]"), 0..4),
     ) {
@@ -110,6 +114,7 @@ proptest! {
         links.retain(|_| matcher.contains("g("));
         let model = model_text(effect, &matcher);
         let engine = engine(&model, &rows, &links);
+        prop_assert!(engine.is_compiled() || !is_standard);
         let casbin = casbin(&model, &rows, &links);
         let file = FILE.into();
         for subject in ["a", "b", "c", "r1"] {

@@ -1,14 +1,14 @@
 //! Matchers: the condition under which a rule applies to a request.
 //!
-//! Casbin accepts any expression of a scripting language. Varve supports comparisons and two functions, and checks
-//! their types when it loads the model, so that a decision cannot fail.
+//! Casbin accepts any expression of a scripting language, and some of its functions panic on an invalid pattern.
+//! Matchers are therefore limited to comparisons and two functions. This module checks their tokens, and recognises
+//! the standard conditions, which need no Casbin.
 
 use std::collections::BTreeSet;
 
 use crate::action::{ANY, GROUP_PREFIX};
 use crate::error::Problem;
 use crate::limits::{LINE_BYTES_MAX, NESTED_BRACKETS_MAX};
-use crate::roles::Roles;
 use crate::rule::Rule;
 
 const OPERATORS: [&str; 8] = ["==", "!=", "&&", "||", "!", "(", ")", ","];
@@ -27,35 +27,39 @@ pub(crate) struct RuleFeatures {
     pub(crate) any_action: bool,
 }
 
-/// A matcher, or a part of it that is true or false.
+/// A matcher with supported tokens.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Condition {
-    /// `a || b`
-    Or(Box<Self>, Box<Self>),
-    /// `a && b`
-    And(Box<Self>, Box<Self>),
-    /// `!a`
-    Not(Box<Self>),
-    /// `a == b`, of conditions.
-    Same(Box<Self>, Box<Self>),
-    /// `a == b`, of texts.
-    Equal(Text, Text),
-    /// `g(member, role)`
-    HasRole(Text, Text),
-    /// `keyMatch(key, pattern)`
-    KeyMatch(Text, Text),
+pub(crate) struct Matcher {
+    pub(super) tokens: Vec<String>,
+    /// Whether it only holds for rules that name the subject, one of its roles, or `*`.
+    pub(crate) requires_subject: bool,
+    /// Whether it only holds for rules that name the object, a prefix of it, or `*`.
+    pub(crate) requires_object: bool,
+    /// The compiled form, if it is standard.
+    pub(crate) standard: Option<StandardMatcher>,
 }
 
-/// A field of the request or of the rule, or a string literal.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Text {
-    RequestSubject,
-    RequestObject,
-    RequestAction,
-    RuleSubject,
-    RuleObject,
-    RuleAction,
-    Literal(String),
+/// A conjunction of one standard condition for each field.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct StandardMatcher {
+    subject: FieldCondition,
+    object: FieldCondition,
+    action: FieldCondition,
+}
+
+/// A standard condition: compares a field of the request with the same field of the rule.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct FieldCondition {
+    comparison: Comparison,
+    /// Whether it also holds if the rule has `*`.
+    or_any: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Comparison {
+    Equal,
+    HasRole,
+    KeyMatch,
 }
 
 /// A request, as a matcher sees it.
@@ -68,74 +72,39 @@ pub(crate) struct Request<'a> {
     pub(crate) action: &'a str,
 }
 
-impl Condition {
+impl StandardMatcher {
     /// Whether the rule applies to the request.
-    pub(crate) fn holds(&self, request: &Request<'_>, rule: &Rule, roles: &Roles) -> bool {
-        let holds = |condition: &Self| condition.holds(request, rule, roles);
-        match self {
-            Self::Or(left, right) => holds(left) || holds(right),
-            Self::And(left, right) => holds(left) && holds(right),
-            Self::Not(condition) => !holds(condition),
-            Self::Same(left, right) => holds(left) == holds(right),
-            Self::Equal(left, right) => left.value(request, rule) == right.value(request, rule),
-            Self::HasRole(member, role) => {
-                let role = role.value(request, rule);
-                match member.value(request, rule) {
-                    member if member == role => true,
-                    member if member == request.subject => request.roles.contains(role),
-                    member => roles.all_of(member).contains(role),
+    pub(crate) fn matches(self, request: &Request<'_>, rule: &Rule) -> bool {
+        let holds = |condition: FieldCondition, requested: &str, of_rule: &str| {
+            (condition.or_any && of_rule == ANY)
+                || match condition.comparison {
+                    Comparison::Equal => requested == of_rule,
+                    Comparison::HasRole => requested == of_rule || request.roles.contains(of_rule),
+                    Comparison::KeyMatch => key_match(requested, of_rule),
                 }
-            }
-            Self::KeyMatch(key, pattern) => key_match(key.value(request, rule), pattern.value(request, rule)),
-        }
-    }
-
-    /// Whether it only holds for rules that name the subject, one of its roles, or `*`.
-    pub(crate) fn requires_subject(&self) -> bool {
-        self.requires(&|condition| {
-            *condition == Self::HasRole(Text::RequestSubject, Text::RuleSubject)
-                || condition.compares(&Text::RuleSubject, &Text::RequestSubject)
-        })
-    }
-
-    /// Whether it only holds for rules that name the object, a prefix of it, or `*`.
-    pub(crate) fn requires_object(&self) -> bool {
-        self.requires(&|condition| {
-            *condition == Self::KeyMatch(Text::RequestObject, Text::RuleObject)
-                || condition.compares(&Text::RuleObject, &Text::RequestObject)
-        })
-    }
-
-    /// Whether it can only hold if one of the `wanted` conditions does. Negations are not examined, which only costs
-    /// time.
-    fn requires(&self, wanted: &dyn Fn(&Self) -> bool) -> bool {
-        match self {
-            Self::Or(left, right) => left.requires(wanted) && right.requires(wanted),
-            Self::And(left, right) => left.requires(wanted) || right.requires(wanted),
-            other => wanted(other),
-        }
-    }
-
-    /// Whether it compares a field of the rule with a field of the request, or with `*`.
-    fn compares(&self, of_rule: &Text, of_request: &Text) -> bool {
-        let Self::Equal(left, right) = self else { return false };
-        let is_wanted =
-            |text: &Text| text == of_request || matches!(text, Text::Literal(text) if text == ANY);
-        (left == of_rule && is_wanted(right)) || (right == of_rule && is_wanted(left))
+        };
+        holds(self.action, request.action, rule.action_word())
+            && holds(self.object, request.object, &rule.object)
+            && holds(self.subject, request.subject, &rule.subject)
     }
 }
 
-impl Text {
-    fn value<'a>(&'a self, request: &Request<'a>, rule: &'a Rule) -> &'a str {
-        match self {
-            Self::RequestSubject => request.subject,
-            Self::RequestObject => request.object,
-            Self::RequestAction => request.action,
-            Self::RuleSubject => &rule.subject,
-            Self::RuleObject => &rule.object,
-            Self::RuleAction => rule.action_word(),
-            Self::Literal(text) => text,
-        }
+impl FieldCondition {
+    /// Recognises a standard condition on a field. Other notations only cost time.
+    fn of(tokens: &[&str], field: &str) -> Option<Self> {
+        let mut alternatives: Vec<String> = split(tokens, "||").iter().map(|part| part.join(" ")).collect();
+        let count = alternatives.len();
+        let any = [format!("p.{field} == \"*\""), format!("\"*\" == p.{field}")];
+        alternatives.retain(|alternative| !any.contains(alternative));
+        let [text] = alternatives.as_slice() else { return None };
+        let comparison = match text.replace(&format!(".{field}"), "").as_str() {
+            "r == p" | "p == r" => Comparison::Equal,
+            "g ( r , p )" if field == "sub" => Comparison::HasRole,
+            // The index has no prefixes of subjects.
+            "keyMatch ( r , p )" if field != "sub" => Comparison::KeyMatch,
+            _ => return None,
+        };
+        Some(Self { comparison, or_any: count > 1 })
     }
 }
 
@@ -148,140 +117,66 @@ pub(super) fn key_match(key: &str, pattern: &str) -> bool {
     is_same_kind && key.starts_with(prefix)
 }
 
-/// Parses a matcher.
-pub(super) fn parse(matcher: &str) -> Result<(Condition, RuleFeatures), Problem> {
+/// Checks the tokens of a matcher, and recognises its standard conditions.
+pub(super) fn read(matcher: &str) -> Result<(Matcher, RuleFeatures), Problem> {
     let tokens = tokens(matcher)?;
     check_depth(matcher, &tokens)?;
-    let mut parser = Parser { rest: &tokens };
-    let condition = parser.disjunction()?.into_condition()?;
-    if !parser.rest.is_empty() {
-        return Err(parser.unexpected("an operator"));
-    }
-    Ok((condition, RuleFeatures::of(&tokens)))
+    check_operands(&tokens)?;
+    // `&&` binds more tightly than `||`.
+    let is_conjunction = split(&tokens, "||").len() == 1;
+    let conditions = if is_conjunction { split(&tokens, "&&") } else { Vec::new() };
+    let fields = ["sub", "obj", "act"]
+        .map(|field| conditions.iter().find_map(|condition| FieldCondition::of(condition, field)));
+    let standard = match fields {
+        [Some(subject), Some(object), Some(action)] if conditions.len() == fields.len() => {
+            Some(StandardMatcher { subject, object, action })
+        }
+        _ => None,
+    };
+    let [requires_subject, requires_object, _] = fields.map(|condition| condition.is_some());
+    let features = RuleFeatures::of(&tokens);
+    let tokens = tokens.into_iter().map(str::to_owned).collect();
+    Ok((Matcher { tokens, requires_subject, requires_object, standard }, features))
 }
 
-/// Parses tokens by recursive descent. As in Casbin, `!` binds most tightly, then `==` and `!=`, then `&&`, then `||`.
-struct Parser<'a> {
-    rest: &'a [&'a str],
+/// Splits an expression at an operator outside of brackets. Brackets around all of it are ignored.
+fn split<'a>(tokens: &'a [&'a str], operator: &str) -> Vec<&'a [&'a str]> {
+    let nest = |depth: usize, token: &&str| match *token {
+        "(" => Some(depth + 1),
+        ")" => depth.checked_sub(1),
+        _ => Some(depth),
+    };
+    if let ["(", inner @ .., ")"] = tokens
+        && inner.iter().try_fold(0, nest) == Some(0)
+    {
+        return split(inner, operator);
+    }
+    let mut depth = 0;
+    let is_separator = |token: &&str| {
+        depth = nest(depth, token).unwrap_or(0);
+        depth == 0 && *token == operator
+    };
+    tokens.split(is_separator).collect()
 }
 
-enum Operand {
-    Condition(Condition),
-    Text(Text),
-}
-
-impl Operand {
-    fn into_condition(self) -> Result<Condition, Problem> {
-        match self {
-            Self::Condition(condition) => Ok(condition),
-            Self::Text(_) => {
-                Err(Problem::MatcherSyntax { expected: "a condition", found: "a text".to_owned() })
-            }
+/// Rejects mistakes that Casbin reports badly or not at all: a function without arguments, and the comparison of a
+/// condition with a text.
+fn check_operands(tokens: &[&str]) -> Result<(), Problem> {
+    for (at, token) in tokens.iter().enumerate() {
+        if matches!(*token, "g" | "keyMatch") && tokens.get(at + 1) != Some(&"(") {
+            return Err(Problem::Matcher { word: (*token).to_owned() });
         }
     }
-
-    fn into_text(self) -> Result<Text, Problem> {
-        match self {
-            Self::Text(text) => Ok(text),
-            Self::Condition(_) => {
-                Err(Problem::MatcherSyntax { expected: "a text", found: "a condition".to_owned() })
-            }
-        }
-    }
-}
-
-impl Parser<'_> {
-    fn disjunction(&mut self) -> Result<Operand, Problem> {
-        let mut left = self.conjunction()?;
-        while self.take("||") {
-            let right = self.conjunction()?.into_condition()?;
-            left = Operand::Condition(Condition::Or(left.into_condition()?.into(), right.into()));
-        }
-        Ok(left)
-    }
-
-    fn conjunction(&mut self) -> Result<Operand, Problem> {
-        let mut left = self.comparison()?;
-        while self.take("&&") {
-            let right = self.comparison()?.into_condition()?;
-            left = Operand::Condition(Condition::And(left.into_condition()?.into(), right.into()));
-        }
-        Ok(left)
-    }
-
-    fn comparison(&mut self) -> Result<Operand, Problem> {
-        let mut left = self.operand()?;
-        while let Some(operator) = ["==", "!="].into_iter().find(|operator| self.take(operator)) {
-            let right = self.operand()?;
-            let equal = match left {
-                Operand::Text(left) => Condition::Equal(left, right.into_text()?),
-                Operand::Condition(left) => Condition::Same(left.into(), right.into_condition()?.into()),
-            };
-            left = Operand::Condition(if operator == "==" { equal } else { Condition::Not(equal.into()) });
-        }
-        Ok(left)
-    }
-
-    fn operand(&mut self) -> Result<Operand, Problem> {
-        if self.take("!") {
-            return Ok(Operand::Condition(Condition::Not(self.operand()?.into_condition()?.into())));
-        }
-        if self.take("(") {
-            let inner = self.disjunction()?;
-            return if self.take(")") { Ok(inner) } else { Err(self.unexpected("a closing bracket")) };
-        }
-        if self.take("g") {
-            let (member, role) = self.arguments("g")?;
-            return Ok(Operand::Condition(Condition::HasRole(member, role)));
-        }
-        if self.take("keyMatch") {
-            let (key, pattern) = self.arguments("keyMatch")?;
-            return Ok(Operand::Condition(Condition::KeyMatch(key, pattern)));
-        }
-        self.text().map(Operand::Text)
-    }
-
-    /// The two arguments of a function, in brackets.
-    fn arguments(&mut self, function: &str) -> Result<(Text, Text), Problem> {
-        if !self.take("(") {
-            return Err(Problem::Matcher { word: function.to_owned() });
-        }
-        let first = self.text()?;
-        if !self.take(",") {
-            return Err(self.unexpected("a comma"));
-        }
-        let second = self.text()?;
-        if self.take(")") { Ok((first, second)) } else { Err(self.unexpected("a closing bracket")) }
-    }
-
-    fn text(&mut self) -> Result<Text, Problem> {
-        let text = match self.rest.first().copied() {
-            Some("r.sub") => Text::RequestSubject,
-            Some("r.obj") => Text::RequestObject,
-            Some("r.act") => Text::RequestAction,
-            Some("p.sub") => Text::RuleSubject,
-            Some("p.obj") => Text::RuleObject,
-            Some("p.act") => Text::RuleAction,
-            Some(literal) if literal.starts_with('"') => Text::Literal(literal.trim_matches('"').to_owned()),
-            _ => return Err(self.unexpected("a field or a string literal")),
-        };
-        self.rest = &self.rest[1..];
-        Ok(text)
-    }
-
-    /// Consumes the next token if it is this one.
-    fn take(&mut self, token: &str) -> bool {
-        let is_next = self.rest.first().is_some_and(|next| *next == token);
-        if is_next {
-            self.rest = &self.rest[1..];
-        }
-        is_next
-    }
-
-    fn unexpected(&self, expected: &'static str) -> Problem {
-        let found = self.rest.first().map_or_else(|| "ended".to_owned(), |token| format!("`{token}`"));
-        Problem::MatcherSyntax { expected, found }
-    }
+    let compares = |token: &str| matches!(token, "==" | "!=");
+    let is_text = |token: &str| token.contains(['"', '.']);
+    let is_mixed = |three: &&[&str]| {
+        let is_chain = compares(three[0]) && compares(three[2]);
+        is_chain || (compares(three[1]) && is_text(three[0]) != is_text(three[2]))
+    };
+    tokens.windows(3).find(is_mixed).map_or(Ok(()), |three| {
+        let found = format!("`{}`", three.join(" "));
+        Err(Problem::MatcherSyntax { expected: "two texts or two conditions in a comparison", found })
+    })
 }
 
 impl RuleFeatures {
@@ -311,7 +206,7 @@ fn check_depth(matcher: &str, tokens: &[&str]) -> Result<(), Problem> {
         }
         deepest = deepest.max(depth);
     }
-    // These are parsed recursively too.
+    // Casbin also parses these recursively.
     let twice_not = tokens.windows(2).any(|two| two == ["!", "!"]);
     if matcher.len() > LINE_BYTES_MAX || deepest > NESTED_BRACKETS_MAX || twice_not {
         return Err(Problem::MatcherTooDeep);

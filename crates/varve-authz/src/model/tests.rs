@@ -20,6 +20,7 @@ fn the_default_model_supports_everything() {
     let RuleFeatures { roles, prefixes, any_subject, any_action } = model.features;
     assert!(roles && prefixes && any_subject && any_action);
     assert!(model.supports_deny() && model.is_effect_optional());
+    assert!(model.matcher.standard.is_some());
 }
 
 #[test]
@@ -29,6 +30,7 @@ fn the_model_of_the_book_works() {
     assert!(!roles && !prefixes && !any_subject && !any_action);
     assert!(!model.supports_deny() && !model.is_effect_optional());
     assert_eq!(model.effect, ModelEffect::Allow);
+    assert!(model.matcher.standard.is_some());
 }
 
 #[test]
@@ -146,9 +148,9 @@ fn errors_include_the_line() {
 fn recognises_matchers_that_require_the_subject() {
     let requires = |matcher: &str| {
         let text = BOOK.replace("r.sub == p.sub && r.obj == p.obj && r.act == p.act", matcher);
-        Model::parse("model.conf", &text).expect(matcher).matcher.requires_subject()
+        Model::parse("model.conf", &text).expect(matcher).matcher.requires_subject
     };
-    assert!(Model::default().matcher.requires_subject());
+    assert!(Model::default().matcher.requires_subject);
     for matcher in [
         "(r.sub == p.sub && r.obj == p.obj)",
         "(r.obj == p.obj || r.obj == \"x\") && (p.sub == \"*\" || r.sub == p.sub)",
@@ -161,7 +163,7 @@ fn recognises_matchers_that_require_the_subject() {
         "(r.sub == p.sub || r.sub == \"root\") && r.obj == p.obj",
         "r.obj == p.obj && !(r.sub == p.sub)",
         "r.sub != p.sub && r.obj == p.obj",
-        "r.sub == p.sub == (r.obj == p.obj)",
+        "(r.sub == p.sub) == (r.obj == p.obj)",
     ] {
         assert!(!requires(matcher), "{matcher}");
     }

@@ -251,6 +251,9 @@ fn invalid_expressions_are_rejected() {
         "r.sub , p.sub",
         "r.sub == p.sub == r.obj",
         "keyMatch(r.obj)",
+        "r.sub == p.sub || r.obj",
+        "r.sub != p.sub && !r.obj",
+        "keyMatch(r.obj, p.obj) != \"false\"",
     ] {
         let text = BOOK_MODEL.replace("r.sub == p.sub && r.obj == p.obj && r.act == p.act", matcher);
         let refused = Model::parse("model.conf", &text)
