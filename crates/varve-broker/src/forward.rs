@@ -305,17 +305,12 @@ impl Forwarder {
         group: &Arc<str>,
         request: GroupRequest,
     ) -> Result<GroupAnswer, ApiError> {
-        let group_request = |request| PeerRequest::Group { shard, group: Arc::clone(group), request };
-        let GroupRequest::Heartbeat { id, heartbeat, .. } = &request else {
-            return self.change(node, &group_request(request)).await;
+        let time_max = match request {
+            GroupRequest::Heartbeat { .. } => GROUP_POLL_MAX + CHANGE_TIMEOUT,
+            _ => CHANGE_TIMEOUT,
         };
-        let disconnected = GroupRequest::Disconnected { id: *id, member: Arc::clone(&heartbeat.member) };
-        let request_on_drop = Some(group_request(disconnected));
-        let mut notice = DisconnectNotice { forwarder: self.clone(), node, request_on_drop };
-        let time_max = GROUP_POLL_MAX + CHANGE_TIMEOUT;
-        let answer = self.change_within(time_max, node, &group_request(request)).await;
-        notice.request_on_drop = None;
-        answer
+        let request = PeerRequest::Group { shard, group: Arc::clone(group), request };
+        self.change_within(time_max, node, &request).await
     }
 
     /// Reads from another node.
@@ -416,26 +411,6 @@ impl Forwarder {
             self.read(node, &request, FRESHNESS_TIMEOUT + READ_TIMEOUT).await?;
         let (forwarder, range) = (self.clone(), watch::Sender::new(range));
         Ok((RemoteReplica { forwarder, node, partition, range, poll: None, received: None }, next))
-    }
-}
-
-/// Guards a heartbeat that waits at the leader of its shard. If the member's connection breaks, the heartbeat is dropped
-/// without an answer, and this notifies the leader.
-struct DisconnectNotice {
-    forwarder: Forwarder,
-    node: NodeId,
-    /// `None` once the heartbeat is answered.
-    request_on_drop: Option<PeerRequest>,
-}
-
-impl Drop for DisconnectNotice {
-    fn drop(&mut self) {
-        let Some(request) = self.request_on_drop.take() else { return };
-        let (forwarder, node) = (self.forwarder.clone(), self.node);
-        // Without the notice, the member is removed after its session timeout.
-        drop(varve_env::spawn_task(async move {
-            drop(forwarder.change::<GroupAnswer>(node, &request).await);
-        }));
     }
 }
 

@@ -48,6 +48,6 @@ pub(crate) const PROTOCOLS_MAX: usize = 32;
 /// Shortest and longest session timeout in Kafka's classic protocol, in milliseconds. As in Kafka.
 pub(crate) const CLASSIC_SESSION_TIMEOUT_MS: std::ops::RangeInclusive<u32> = 6_000..=1_800_000;
 
-/// How long a member may take to come back after its connection broke. Static members always have their whole session
-/// timeout.
-pub const DISCONNECT_GRACE: Duration = Duration::from_secs(3);
+/// How long a new member of a classic group may take to come back after its connection broke. It has no partitions to
+/// lose. All other members have their whole session timeout.
+pub(crate) const NEW_MEMBER_GRACE: Duration = Duration::from_secs(3);

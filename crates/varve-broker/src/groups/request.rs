@@ -14,8 +14,6 @@ pub(crate) enum GroupRequest {
     /// A member's heartbeat. The answer waits up to `wait_ms` for a change of the member's partitions. It is
     /// [`GroupAnswer::Member`]. The request has a random id.
     Heartbeat { id: u64, heartbeat: Arc<Heartbeat>, wait_ms: u64 },
-    /// The member's connection broke while its heartbeat with this id waited. The answer is [`GroupAnswer::Done`].
-    Disconnected { id: u64, member: Arc<str> },
     /// Remove a member. The answer is [`GroupAnswer::Done`].
     Leave { member: Arc<str>, options: LeaveOptions },
     /// Store offsets. The answer is [`GroupAnswer::Done`].

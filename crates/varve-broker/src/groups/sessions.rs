@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::sync::Notify;
 use tokio::time::Instant;
-use varve_groups::{DISCONNECT_GRACE, Member};
+use varve_groups::Member;
 
 /// Members in each half of [`DepartedMembers`]. If one was forgotten, a delayed request to join can add it again. It is
 /// then removed when its session expires.
@@ -32,8 +32,6 @@ struct Session {
     /// ended.
     heartbeat: Option<u64>,
     timeout: Duration,
-    /// How long the member may take to come back after its connection broke.
-    disconnect_grace: Duration,
     /// When the member is removed, unless it sends a heartbeat before.
     expires: Instant,
     /// Set while the member has to give up partitions.
@@ -61,28 +59,18 @@ pub(super) struct ExpiredMember {
 
 impl Session {
     fn new(member: &Member) -> Self {
-        let (timeout, disconnect_grace) = timeouts(member);
-        let (expires, wake) = (Instant::now() + timeout, Arc::default());
-        Self { heartbeat: None, timeout, disconnect_grace, expires, revocation: None, wake }
+        let timeout = session_timeout(member);
+        let expires = Instant::now() + timeout;
+        Self { heartbeat: None, timeout, expires, revocation: None, wake: Arc::default() }
     }
 
     fn deadline(&self) -> Instant {
         self.revocation.map_or(self.expires, |revocation| revocation.deadline.min(self.expires))
     }
-
-    /// Shortens the session, because the connection broke.
-    fn disconnect(&mut self) {
-        self.heartbeat = None;
-        self.expires = self.expires.min(Instant::now() + self.disconnect_grace);
-    }
 }
 
-/// The session timeout of a member, and how long it may take to come back after its connection broke.
-fn timeouts(member: &Member) -> (Duration, Duration) {
-    let timeout = Duration::from_millis(member.subscription.session_timeout_ms.into());
-    // The partitions of a static member wait for its process to restart.
-    let disconnect_grace = if member.instance.is_some() { timeout } else { timeout.min(DISCONNECT_GRACE) };
-    (timeout, disconnect_grace)
+fn session_timeout(member: &Member) -> Duration {
+    Duration::from_millis(member.subscription.session_timeout_ms.into())
 }
 
 impl Sessions {
@@ -155,18 +143,15 @@ impl Sessions {
     ) -> Option<Arc<Notify>> {
         let members = self.by_group.entry(Arc::clone(group)).or_default();
         let session = members.entry(Arc::clone(id)).or_insert_with(|| {
+            // `None` if the connection broke while the member's request to join was being stored.
             let heartbeat = self.waiting.get(&(Arc::clone(group), Arc::clone(id))).copied();
-            let mut session = Session { heartbeat, ..Session::new(member) };
-            if heartbeat.is_none() {
-                // The connection broke while the member's request to join was being stored.
-                session.disconnect();
-            }
+            let session = Session { heartbeat, ..Session::new(member) };
             // The state may have changed before there was a session to wake.
             session.wake.notify_one();
             session
         });
-        // The heartbeat may have changed them.
-        (session.timeout, session.disconnect_grace) = timeouts(member);
+        // The heartbeat may have changed it.
+        session.timeout = session_timeout(member);
         let is_newest = session.heartbeat == Some(request);
         if is_newest {
             session.expires = until + session.timeout;
@@ -181,13 +166,15 @@ impl Sessions {
         is_newest.then(|| Arc::clone(&session.wake))
     }
 
-    /// Shortens the session of a member whose connection broke, unless it has sent another heartbeat since.
+    /// Records that the connection of a member broke, unless it has sent another heartbeat since. The member has its
+    /// whole session timeout to come back: it may still process records, for example while a proxy restarts.
     pub(super) fn disconnect(&mut self, group: &Arc<str>, member: &Arc<str>, request: u64) {
         self.stop_waiting(group, member, request);
         if let Some(session) = self.get_mut(group, member)
             && session.heartbeat == Some(request)
         {
-            session.disconnect();
+            session.heartbeat = None;
+            session.expires = Instant::now() + session.timeout;
         }
     }
 
@@ -307,22 +294,18 @@ mod tests {
         assert!(sessions.is_expired(&group, &id));
     }
 
-    /// Its request to join is stored only then.
     #[tokio::test(start_paused = true)]
-    async fn member_whose_connection_breaks_while_it_joins_has_little_time_to_come_back() {
-        let (group, id): (Arc<str>, Arc<str>) = ("group".into(), "member".into());
-        let member = member(60 * SECOND, SECOND);
-        for comes_back in [false, true] {
-            let mut sessions = Sessions::default();
-            sessions.begin_heartbeat(&group, &id, 1);
-            sessions.disconnect(&group, &id, 1);
-            if comes_back {
-                sessions.begin_heartbeat(&group, &id, 2);
-            }
-            sessions.extend(&group, &id, &member, 1, Instant::now());
-            advance(DISCONNECT_GRACE).await;
-            assert_eq!(sessions.is_expired(&group, &id), !comes_back);
-        }
+    async fn member_whose_connection_breaks_has_its_session_timeout_to_come_back() {
+        let group = Arc::from("group");
+        let id = Arc::from("member");
+        let mut sessions = Sessions::default();
+        sessions.begin_heartbeat(&group, &id, 1);
+        sessions.extend(&group, &id, &member(60 * SECOND, SECOND), 1, Instant::now() + 20 * SECOND);
+        sessions.disconnect(&group, &id, 1);
+        advance(59 * SECOND).await;
+        assert!(!sessions.is_expired(&group, &id));
+        advance(SECOND).await;
+        assert!(sessions.is_expired(&group, &id));
     }
 
     #[tokio::test(start_paused = true)]

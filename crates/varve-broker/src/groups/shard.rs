@@ -388,10 +388,6 @@ impl Shard {
                 let wait = Duration::from_millis(wait_ms).min(GROUP_POLL_MAX);
                 self.heartbeat(term, id, &heartbeat, wait).await.map(GroupAnswer::Member)
             }
-            GroupRequest::Disconnected { id, member } => {
-                self.disconnected(group, &member, id);
-                Ok(GroupAnswer::Done { refused: Vec::new() })
-            }
             GroupRequest::Offsets { partitions } => {
                 self.confirm_leadership().await?;
                 let state = self.log.state();
@@ -634,12 +630,6 @@ impl Shard {
         result.await.unwrap_or_else(|_| Err(no_leader()))
     }
 
-    /// The connection of a member broke while its heartbeat waited.
-    fn disconnected(&self, group: &Arc<str>, member: &Arc<str>, request: u64) {
-        self.sessions().disconnect(group, member, request);
-        self.changed.notify_one();
-    }
-
     /// After a change of a group's members: schedules a new assignment if necessary, and wakes the members that can
     /// continue.
     fn members_changed(&self, group: &Arc<str>, ready: &[Arc<str>]) {
@@ -651,8 +641,8 @@ impl Shard {
     }
 }
 
-/// A heartbeat that waits for a change. When it is answered, the member has a session timeout until its next one. It is
-/// dropped without an answer when the member's connection breaks.
+/// A heartbeat that waits for a change. It is dropped without an answer when the member's connection breaks. In both
+/// cases, the member has a session timeout until its next one.
 struct WaitingHeartbeat<'a> {
     shard: &'a Shard,
     group: &'a Arc<str>,
@@ -663,9 +653,14 @@ struct WaitingHeartbeat<'a> {
 
 impl Drop for WaitingHeartbeat<'_> {
     fn drop(&mut self) {
+        let mut sessions = self.shard.sessions();
         match self.is_answered {
-            true => self.shard.sessions().end_heartbeat(self.group, self.member, self.request),
-            false => self.shard.disconnected(self.group, self.member, self.request),
+            true => sessions.end_heartbeat(self.group, self.member, self.request),
+            false => {
+                sessions.disconnect(self.group, self.member, self.request);
+                // The session would have lasted from the end of the wait on.
+                self.shard.changed.notify_one();
+            }
         }
     }
 }

@@ -663,35 +663,6 @@ async fn hundreds_of_silent_members_are_removed_together() {
 }
 
 #[tokio::test]
-async fn a_static_member_keeps_its_partitions_after_its_connection_broke() {
-    let cluster = TestCluster::start(1).await;
-    cluster.create_topic(ORDERS, 2).await;
-    cluster.create_topic(EVENTS, 1).await;
-    let broker = cluster.coordinator(GROUP).await;
-    let (ctx, wait) = (anyone(), Duration::from_secs(30));
-    let restarting = MemberHeartbeat { instance: Some("worker".to_owned()), wait, ..native("static member") };
-    let dynamic = MemberHeartbeat { topics: Some(vec![topic(EVENTS)]), wait, ..native("dynamic member") };
-    for (member, partitions) in [(restarting, 2), (dynamic, 1)] {
-        let joined = within(broker.group_heartbeat(&ctx, member.clone())).await.unwrap();
-        assert_eq!(joined.partitions.len(), partitions);
-        let next = MemberHeartbeat { epoch: joined.epoch, topics: None, owned: None, ..member };
-        let mut next = Box::pin(broker.group_heartbeat(&ctx, next));
-        assert!(poll!(&mut next).is_pending());
-    }
-    let dynamic_member_left = async || {
-        let group = within(broker.describe_group(&ctx, GROUP)).await.unwrap()?;
-        (group.members.len() < 2).then_some(())
-    };
-    until("the dynamic member is removed", dynamic_member_left).await;
-    // It would get the partitions of a member that was removed.
-    let new = within(broker.group_heartbeat(&ctx, MemberHeartbeat { wait, ..native("new") })).await.unwrap();
-    assert!(new.partitions.is_empty());
-    let group = within(broker.describe_group(&ctx, GROUP)).await.unwrap().unwrap();
-    let kept = group.members.iter().find(|member| member.instance.is_some()).unwrap();
-    assert_eq!(kept.partitions.len(), 2);
-}
-
-#[tokio::test]
 async fn stopping_node_answers_waiting_heartbeats() {
     let cluster = TestCluster::start(1).await;
     cluster.create_topic(ORDERS, 1).await;

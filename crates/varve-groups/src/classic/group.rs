@@ -46,8 +46,8 @@ pub(super) struct ClassicGroup {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
     Empty,
-    /// Members join. The phase ends at `deadline`, or as soon as all members have joined again, apart from static ones
-    /// that are disconnected. Then, all members that have not joined are removed, except for static ones.
+    /// Members join. The phase ends at `deadline`, or as soon as all members have joined again, apart from those
+    /// that are disconnected. Then, all members that have not joined are removed, except for these and static ones.
     ///
     /// It does not end before all changes of members are stored. Otherwise, a new coordinator could know only the
     /// former id of a static member that has returned, and would fence its new process.
@@ -393,13 +393,14 @@ impl ClassicGroup {
         }
     }
 
-    /// Starts a generation with the members that have joined. Static members remain until their session expires.
+    /// Starts a generation with the members that have joined. Static and disconnected members remain until their
+    /// session expires.
     fn complete_join(&mut self, step: &mut Step<'_>) {
         let before = self.members.len();
-        self.members.retain(|_, member| member.join.is_some() || member.instance.is_some());
+        self.members.retain(|_, member| member.is_ready() || member.instance.is_some());
         self.has_unstored_changes |= self.members.len() != before;
         let Some(first) = self.members.iter().find(|(_, member)| member.join.is_some()) else {
-            // Only static members remain. One of them has to return before there can be a leader.
+            // No member has joined. One has to return before there can be a leader.
             self.phase = if self.members.is_empty() { Phase::Empty } else { self.joining_phase(step.now) };
             return;
         };
@@ -681,12 +682,17 @@ impl ClassicGroup {
     }
 
     /// Removes a waiting request whose client has disconnected.
-    pub(super) fn cancel(&mut self, now: Duration, request: RequestId) {
-        for member in self.members.values_mut() {
+    pub(super) fn cancel(&mut self, step: &Step<'_>, request: RequestId) {
+        for (id, member) in &mut self.members {
             let join = member.join.take_if(|join| join.request == request);
             let sync = member.sync.take_if(|sync| *sync == request);
-            if join.is_some() || sync.is_some() {
-                member.disconnect(now);
+            if join.is_none() && sync.is_none() {
+                continue;
+            }
+            if member.instance.is_some() || step.stored.members.contains_key(id) {
+                member.disconnect(step.now);
+            } else {
+                member.expire_soon(step.now);
             }
         }
         self.leaving.retain(|leave| leave.request != request);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::consumer_protocol::{CONSUMER_PROTOCOL_TYPE, encode_assignment, encoded_topics};
 use super::request::{JoinGroup, Protocol, RequestId};
 use crate::GenerationMember;
-use crate::limits::DISCONNECT_GRACE;
+use crate::limits::NEW_MEMBER_GRACE;
 
 #[derive(Debug)]
 pub(super) struct ClassicMember {
@@ -21,8 +21,8 @@ pub(super) struct ClassicMember {
     is_restored: bool,
     /// The end of the session. It does not expire while a request of the member is waiting.
     expires: Duration,
-    /// Whether the connection broke while a request of the member was waiting, and it has sent none since.
-    is_disconnected: bool,
+    /// Whether the member keeps its place without joining, see [`ClassicMember::disconnect`]. Its next request ends this.
+    pub(super) is_disconnected: bool,
     /// The deadline for the SyncGroup request of the current generation. `None` if it was sent.
     pub(super) sync_deadline: Option<Duration>,
     pub(super) join: Option<WaitingJoin>,
@@ -97,18 +97,21 @@ impl ClassicMember {
         self.is_disconnected = false;
     }
 
-    /// Shortens the session, because the connection broke while a request of the member was waiting. A static member
-    /// keeps its whole session timeout, in which its process can restart.
+    /// Records that the connection broke while a request of the member was waiting. The member keeps its place for its
+    /// session timeout, as in Kafka: it may still process records, or its process restarts if it is static.
     pub(super) fn disconnect(&mut self, now: Duration) {
-        let grace = if self.instance.is_some() { self.session_timeout } else { DISCONNECT_GRACE };
-        self.expires = now + grace;
+        self.expires = now + self.session_timeout;
         self.is_disconnected = true;
     }
 
-    /// Whether a rebalance need not wait for the member: it has joined again, or it is static and disconnected. It then
-    /// keeps its place without joining.
+    /// Shortens the session of a new member whose connection broke, so that it gets no partitions.
+    pub(super) fn expire_soon(&mut self, now: Duration) {
+        self.expires = now + NEW_MEMBER_GRACE;
+    }
+
+    /// Whether a rebalance need not wait for the member: it has joined again, or it keeps its place without joining.
     pub(super) fn is_ready(&self) -> bool {
-        self.join.is_some() || (self.is_disconnected && self.instance.is_some())
+        self.join.is_some() || self.is_disconnected
     }
 
     /// The time at which the member is removed, unless it sends a request. `None` while one of its requests is waiting.

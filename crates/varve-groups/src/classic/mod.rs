@@ -168,9 +168,8 @@ impl ClassicGroups {
         self.step(now, groups, group, |group, step| group.leave(step, request, members))
     }
 
-    /// Removes a waiting request whose client has disconnected. A rebalance waits at most
-    /// [`DISCONNECT_GRACE`](crate::DISCONNECT_GRACE) for the member to come back. It does not wait for a static one,
-    /// which keeps its place for a session timeout.
+    /// Removes a waiting request whose client has disconnected. The member keeps its place for a session timeout, and a
+    /// rebalance does not wait for it. Only a new member, which has no partitions, is removed after a few seconds.
     pub fn cancel(
         &mut self,
         now: Duration,
@@ -178,7 +177,7 @@ impl ClassicGroups {
         group: &Arc<str>,
         request: RequestId,
     ) -> Vec<ClassicEffect> {
-        self.step(now, groups, group, |group, step| group.cancel(step.now, request))
+        self.step(now, groups, group, |group, step| group.cancel(step, request))
     }
 
     /// Handles the outcome of a command that was proposed for [`ClassicEffect::Propose`].

@@ -562,9 +562,9 @@ fn members_change_while_the_assignment_is_stored() {
 }
 
 #[test]
-fn a_rebalance_ignores_disconnected_clients() {
-    let mut group = stable(&["a", "b"]);
-    let gone = group.join(&JoinGroup { session_timeout_ms: 45_000, ..consumer("a", "") });
+fn a_rebalance_ignores_a_new_member_that_has_disconnected() {
+    let mut group = stable(&["b"]);
+    let gone = group.join(&JoinGroup { session_timeout_ms: 45_000, ..consumer("", "a") });
     group.cancel(gone);
     let request = group.join(&consumer("b", ""));
     group.advance(2 * SECOND);
@@ -573,6 +573,21 @@ fn a_rebalance_ignores_disconnected_clients() {
     let joined = group.joined(request).unwrap().unwrap();
     assert_eq!((&*joined.leader, joined.members.len()), ("b", 1));
     assert!(group.joined(gone).is_none());
+}
+
+/// With a cooperative assignor, it processes records while it joins again.
+#[test]
+fn a_disconnected_member_keeps_its_place_for_its_session_timeout() {
+    let mut group = stable(&["a", "b"]);
+    let gone = group.join(&JoinGroup { session_timeout_ms: 6_000, ..consumer("a", "") });
+    group.cancel(gone);
+    let request = group.join(&consumer("b", ""));
+    let joined = group.joined(request).unwrap().unwrap();
+    assert_eq!((&*joined.leader, joined.members.len()), ("b", 2));
+    group.advance(5 * SECOND);
+    assert_eq!(group.classic.member_count(GROUP), 2);
+    group.advance(SECOND);
+    assert_eq!(group.classic.member_count(GROUP), 1);
 }
 
 /// The member keeps its place, even if it does not join again.
