@@ -875,6 +875,24 @@ tests:
           - labels: ALERTS{alertname="VarveInFlightHigh", alertstate="firing", job="varve", instance="a", severity="warning"}
             value: 1
 
+  - name: VarveGroupShardFills
+    interval: 1m
+    input_series:
+      - series: varve_group_shard_usage_ratio{job="varve", instance="a", shard="3"}
+        values: 0.5x5 0.85x30
+      - series: varve_group_shard_usage_ratio{job="varve", instance="a", shard="4"}
+        values: 0.5x35
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: VarveGroupShardFills
+        exp_alerts: []
+    promql_expr_test:
+      - expr: ALERTS{alertname="VarveGroupShardFills", alertstate="firing"}
+        eval_time: 11m
+        exp_samples:
+          - labels: ALERTS{alertname="VarveGroupShardFills", alertstate="firing", job="varve", shard="3", severity="warning"}
+            value: 1
+
   - name: VarveTopicsUnlisted
     interval: 5m
     input_series:

@@ -449,6 +449,16 @@ groups:
             At the limit, produce streams wait, and single produce requests fail with OVERLOADED.
           runbook_url: docs/operations.md#varveinflighthigh
 
+      - alert: VarveGroupShardFills
+        expr: max by (job, cluster, namespace, shard) (varve_group_shard_usage_ratio) >= 0.8
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: Shard {{ $labels.shard }} of the consumer groups fills up.
+          description: A full shard refuses new groups and members.
+          runbook_url: docs/operations.md#varvegroupshardfills
+
       - alert: VarveTopicsUnlisted
         expr: max by (job, cluster, namespace) (varve_topics_unlisted) > 0
         for: 1h

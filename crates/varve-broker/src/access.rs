@@ -129,6 +129,15 @@ impl RequestContext {
         }
     }
 
+    /// The name of the caller's subject; `None` if the policy does not apply to the caller.
+    #[must_use]
+    pub fn subject_name(&self) -> Option<Arc<str>> {
+        match &self.principal {
+            Principal::Anonymous | Principal::Node { .. } => None,
+            Principal::Subject(subject) => Some(Arc::clone(&subject.name)),
+        }
+    }
+
     /// Whether the caller may see a topic or a consumer group in a list. A refusal is not logged.
     pub async fn may_see(&self, object: Object<'_>) -> bool {
         self.is_allowed(Action::Describe, object).await

@@ -1,6 +1,7 @@
 //! The health report of the whole cluster: what the metadata and gossip show, and what each node reports about itself.
 
 use std::collections::BTreeMap;
+use std::ops::RangeBounds;
 use std::time::Duration;
 
 use futures::{StreamExt, stream};
@@ -12,6 +13,7 @@ use crate::access::RequestContext;
 use crate::boxed;
 use crate::broker::Broker;
 use crate::forward::PeerRequest;
+use crate::groups::ShardUsage;
 use crate::limits::REPORTS_AT_ONCE;
 use crate::replicas::{FollowerLag, follower_lags};
 use crate::topics::Replica;
@@ -24,6 +26,9 @@ const NAMED_MAX: usize = 5;
 
 /// A follower counts as lagging if it lacks a committed record for this long. Shorter lags are normal.
 const LAG_MS_MAX: u64 = 5_000;
+
+/// A shard of the consumer groups causes a warning if it has this many percent of its limit.
+const SHARD_PERCENT_WARNING: usize = 80;
 
 /// The health of the cluster.
 #[derive(Clone, Debug)]
@@ -61,6 +66,8 @@ pub struct NodeReport {
     pub damaged: Vec<PartitionId>,
     /// The partitions that it was the last to lead, and that have no leader now.
     pub leaderless: Vec<PartitionId>,
+    /// The shards of the consumer groups that it leads.
+    pub shards: Vec<ShardUsage>,
 }
 
 /// A replica that its node could not open.
@@ -106,7 +113,8 @@ impl Broker {
             missing_voters,
         };
         let problems = input.problems(controller_leader);
-        let warnings = warnings(&state, self.view.metadata.append_time());
+        let mut warnings = warnings(&state, self.view.metadata.append_time());
+        warnings.extend(filled_shards(&reports, SHARD_PERCENT_WARNING..100));
         ClusterHealth { summary, controller_leader, reports, problems, warnings }
     }
 
@@ -145,6 +153,7 @@ impl Broker {
             unopened,
             damaged,
             leaderless: self.topics.lost_leaderships(),
+            shards: self.shard_usage(),
         }
     }
 
@@ -226,6 +235,7 @@ impl HealthInput<'_> {
             ("has fewer live replicas than it should", "have fewer live replicas than they should");
         problems.extend(partitions(&summary.under_replicated, one, many));
         problems.extend(self.lagging());
+        problems.extend(filled_shards(self.reports, 100..));
         problems.truncate(LISTED_MAX);
         problems
     }
@@ -306,6 +316,18 @@ impl HealthInput<'_> {
     }
 }
 
+/// Describes the shards of the consumer groups whose size, in percent of the limit, is in a range.
+fn filled_shards(reports: &[NodeReport], range: impl RangeBounds<usize>) -> Vec<String> {
+    let describe = |ShardUsage { shard, percent, largest_group }: &ShardUsage| {
+        format!(
+            "shard {shard} of the consumer groups is {percent} % full, and refuses new groups and members from 100 % on; \
+             its largest group is {largest_group:?}"
+        )
+    };
+    let shards = reports.iter().flat_map(|report| &report.shards);
+    shards.filter(|shard| range.contains(&shard.percent)).map(describe).collect()
+}
+
 /// The first names of `count` in all, and the number of the others.
 fn first_names(names: impl Iterator<Item = String>, count: usize) -> String {
     let mut names: Vec<String> = names.take(NAMED_MAX).collect();
@@ -384,6 +406,7 @@ mod tests {
             unopened: Vec::new(),
             damaged: Vec::new(),
             leaderless: Vec::new(),
+            shards: Vec::new(),
         };
         let input = HealthInput {
             metadata: &Metadata::default(),

@@ -46,6 +46,8 @@ pub enum Command {
         member: Option<CommittingMember>,
         /// The offsets.
         offsets: Vec<NewOffset>,
+        /// The subject of the client, see [`Group::subject`](crate::Group::subject).
+        subject: Option<Arc<str>>,
         /// The current time.
         now: Timestamp,
     },
@@ -78,6 +80,8 @@ pub enum Command {
         group: Arc<str>,
         /// The change.
         change: GenerationChange,
+        /// The subject of the member that has joined last, see [`Group::subject`](crate::Group::subject).
+        subject: Option<Arc<str>>,
         /// The current time.
         now: Timestamp,
     },
@@ -98,6 +102,8 @@ pub struct Heartbeat {
     pub subscription: Option<Subscription>,
     /// The partitions that the member owns. `None` confirms nothing.
     pub owned: Option<Vec<PartitionId>>,
+    /// The subject of the client, see [`Group::subject`](crate::Group::subject).
+    pub subject: Option<Arc<str>>,
 }
 
 /// The subscription of a member, and its settings.

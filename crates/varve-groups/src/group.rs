@@ -24,6 +24,7 @@ pub struct Group {
     /// The size of the generation in a snapshot, in bytes.
     #[serde(skip)]
     generation_bytes: usize,
+    subject: Option<Arc<str>>,
 }
 
 /// A committed offset.
@@ -78,6 +79,13 @@ impl Group {
         &self.offsets
     }
 
+    /// The subject whose share of the shard the group counts for: the last one that has made it grow. `None` if only
+    /// clients without a subject have done so.
+    #[must_use]
+    pub fn subject(&self) -> Option<&Arc<str>> {
+        self.subject.as_ref()
+    }
+
     /// Since when the group has had neither members nor commits; `None` while it has members.
     #[must_use]
     pub fn unused_since(&self) -> Option<Timestamp> {
@@ -85,8 +93,23 @@ impl Group {
     }
 
     /// The approximate size of the group in a snapshot without its name, in bytes.
-    pub(crate) fn size_bytes(&self) -> usize {
-        self.members.size_bytes() + self.offsets_bytes + self.generation_bytes + 32
+    #[must_use]
+    pub fn size_bytes(&self) -> usize {
+        let subject = self.subject.as_ref().map_or(0, |subject| subject.len());
+        self.members.size_bytes() + self.offsets_bytes + self.generation_bytes + subject + 32
+    }
+
+    /// Whether the group becomes larger if this offset is stored.
+    pub(crate) fn grows_with(&self, new: &NewOffset) -> bool {
+        let stored_len = |stored: &CommittedOffset| stored.metadata.as_ref().map_or(0, |text| text.len());
+        self.offsets.get(&new.partition).is_none_or(|stored| new.metadata.len() > stored_len(stored))
+    }
+
+    /// Lets the group count for a subject from now on. `None` changes nothing.
+    pub(crate) fn charge_to(&mut self, subject: Option<&Arc<str>>) {
+        if let Some(subject) = subject {
+            self.subject = Some(Arc::clone(subject));
+        }
     }
 
     /// Computes the sizes of the offsets and of the generation, which a snapshot does not contain.

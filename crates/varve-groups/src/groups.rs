@@ -6,10 +6,12 @@ use std::sync::Arc;
 use thiserror::Error;
 use varve_types::{PartitionId, SharedMap, Timestamp};
 
-use crate::limits::{ASSIGNED_SHARD_BYTES_MAX, GROUP_NAME_BYTES_MAX, SHARD_BYTES_MAX};
+use crate::limits::{
+    ASSIGNED_SHARD_BYTES_MAX, GROUP_NAME_BYTES_MAX, SHARD_BYTES_MAX, SUBJECT_SHARE_BYTES_MAX,
+};
+use crate::usage::Usage;
 use crate::{
-    Command, ConsumerGroupError, Generation, GenerationChange, Group, Heartbeat, Members, NewOffset,
-    Response, Subscription,
+    Command, ConsumerGroupError, GenerationChange, Group, Heartbeat, Members, Response, Subscription,
 };
 
 /// The groups of one shard. Clones share their data, and a change copies only the changed group.
@@ -17,11 +19,14 @@ use crate::{
 pub struct Groups {
     by_name: SharedMap<Arc<str>, Arc<Group>>,
     /// The approximate size of a snapshot, in bytes.
-    size_bytes: usize,
+    usage: Usage,
 }
 
 /// The format version of snapshots.
-const SNAPSHOT_VERSION: u32 = 3;
+const SNAPSHOT_VERSION: u32 = 4;
+
+/// How far assignments may exceed the limits of a shard and of a subject's share, in bytes.
+const ASSIGNMENT_MARGIN: usize = ASSIGNED_SHARD_BYTES_MAX - SHARD_BYTES_MAX;
 
 /// Data that this version cannot decode as a command or snapshot.
 #[derive(Debug, Error)]
@@ -71,7 +76,7 @@ impl Groups {
     /// The approximate size of a snapshot, in bytes. [`SHARD_BYTES_MAX`] limits it.
     #[must_use]
     pub fn size_bytes(&self) -> usize {
-        self.size_bytes
+        self.usage.total()
     }
 
     /// Whether a heartbeat would change the state. One that does not can be answered without a command.
@@ -113,21 +118,26 @@ impl Groups {
                 let member = self.get(name).and_then(|group| group.members().get(&heartbeat.member));
                 // Clients may repeat their subscription when they get or release partitions.
                 let is_new = |sent: &Subscription| member.is_none_or(|member| member.subscription != *sent);
-                if heartbeat.subscription.as_ref().is_some_and(is_new) {
-                    self.check_limits(name)?;
+                let grows = heartbeat.subscription.as_ref().is_some_and(is_new);
+                let subject = heartbeat.subject.as_ref().filter(|_| grows);
+                if grows {
+                    self.check_limits(name, subject)?;
                 }
                 let ready = self.change(name, |group| {
                     group.check_not_classic()?;
-                    group.members_mut().heartbeat(heartbeat)
+                    let ready = group.members_mut().heartbeat(heartbeat)?;
+                    group.charge_to(subject);
+                    Ok(ready)
                 })?;
                 Ok(Response { ready, ..Response::default() })
             }
             Command::Assign { group: name, revision, assignment } => {
-                let members = self.existing(name)?.members();
+                let group = self.existing(name)?;
+                let members = group.members();
                 let assigned = members.with_assignment(*revision, assignment)?;
                 if assigned.size_bytes() > members.size_bytes() {
                     let growth = assigned.size_bytes() - members.size_bytes();
-                    self.check_size(growth, ASSIGNED_SHARD_BYTES_MAX)?;
+                    self.check_size(name, group.subject(), growth, ASSIGNMENT_MARGIN)?;
                 }
                 self.change(name, |group| {
                     group.set_members(assigned);
@@ -143,17 +153,19 @@ impl Groups {
                 })?;
                 Ok(Response { ready, ..Response::default() })
             }
-            Command::Commit { group: name, member, offsets, now } => {
+            Command::Commit { group: name, member, offsets, subject, now } => {
                 let empty = Group::default();
                 let group = self.get(name).unwrap_or(&empty);
                 group.check_commit(member.as_ref(), offsets)?;
-                let may_grow = |offset: &NewOffset| {
-                    !offset.metadata.is_empty() || !group.offsets().contains_key(&offset.partition)
-                };
-                if offsets.iter().any(may_grow) {
-                    self.check_limits(name)?;
+                let grows = offsets.iter().any(|offset| group.grows_with(offset));
+                let subject = subject.as_ref().filter(|_| grows);
+                if grows {
+                    self.check_limits(name, subject)?;
                 }
-                let refused = self.change(name, |group| Ok(group.commit(member.as_ref(), offsets, *now)))?;
+                let refused = self.change(name, |group| {
+                    group.charge_to(subject);
+                    Ok(group.commit(member.as_ref(), offsets, *now))
+                })?;
                 Ok(Response { refused, ..Response::default() })
             }
             Command::DeleteOffsets { group: name, partitions } => {
@@ -194,14 +206,22 @@ impl Groups {
                 }
                 Ok(Response::default())
             }
-            Command::ChangeGeneration { group: name, change, now } => {
-                if let GenerationChange::Start(generation) = change {
-                    self.check_generation(name, generation)?;
-                } else if self.get(name).is_none() {
+            Command::ChangeGeneration { group: name, change, subject, now } => {
+                let growth = match change {
+                    GenerationChange::Start(generation) => {
+                        generation.size_bytes().saturating_sub(self.replaced_generation_bytes(name)?)
+                    }
+                    GenerationChange::Update { .. } if self.get(name).is_some() => 0,
                     // The group was deleted.
-                    return Ok(Response::default());
+                    GenerationChange::Update { .. } => return Ok(Response::default()),
+                };
+                let subject = subject.as_ref().filter(|_| growth > 0);
+                // As for assignments: the coordinator already refuses new members if the shard is full.
+                if growth > 0 {
+                    self.check_size(name, subject, growth, ASSIGNMENT_MARGIN)?;
                 }
                 self.change(name, |group| {
+                    group.charge_to(subject);
                     group.change_generation(change, *now);
                     Ok(Response::default())
                 })
@@ -231,7 +251,7 @@ impl Groups {
         let mut groups = Self::default();
         for (name, mut group) in stored {
             group.update_sizes();
-            groups.size_bytes += size_bytes(&name, &group);
+            groups.usage.add(group.subject(), size_bytes(&name, &group));
             groups.by_name.insert(name, Arc::new(group));
         }
         Ok(groups)
@@ -246,38 +266,51 @@ impl Groups {
         self.get(name).ok_or(ConsumerGroupError::GroupNotFound)
     }
 
-    /// Checks the length of a group's name, and that the state may grow.
-    fn check_limits(&self, name: &str) -> Result<(), ConsumerGroupError> {
+    /// Checks the length of a group's name, and that a subject may make the group grow.
+    pub(crate) fn check_limits(
+        &self,
+        name: &str,
+        subject: Option<&Arc<str>>,
+    ) -> Result<(), ConsumerGroupError> {
         if name.is_empty() || name.len() > GROUP_NAME_BYTES_MAX {
             let (what, max) = ("the length of the group's name", GROUP_NAME_BYTES_MAX);
             return Err(ConsumerGroupError::LimitReached { what, max });
         }
-        self.check_size(0, SHARD_BYTES_MAX)
+        self.check_size(name, subject, 0, 0)
     }
 
-    /// Checks that the state may grow by this number of bytes.
-    fn check_size(&self, growth: usize, max: usize) -> Result<(), ConsumerGroupError> {
-        if self.size_bytes + growth > max {
+    /// Checks that a subject may make a group grow by this number of bytes. `margin` is added to the limits.
+    fn check_size(
+        &self,
+        name: &str,
+        subject: Option<&Arc<str>>,
+        growth: usize,
+        margin: usize,
+    ) -> Result<(), ConsumerGroupError> {
+        let max = SHARD_BYTES_MAX + margin;
+        if self.usage.total() + growth > max {
             let what = "the size of all groups in the shard, in bytes,";
+            return Err(ConsumerGroupError::LimitReached { what, max });
+        }
+        let Some(subject) = subject else { return Ok(()) };
+        // The whole group will count for this subject.
+        let of_another = self.get(name).filter(|group| group.subject() != Some(subject));
+        let growth = growth + of_another.map_or(0, |group| size_bytes(name, group));
+        let max = SUBJECT_SHARE_BYTES_MAX + margin;
+        if self.usage.of(subject) + growth > max {
+            let what = "the size of this client's groups in the shard, in bytes,";
             return Err(ConsumerGroupError::LimitReached { what, max });
         }
         Ok(())
     }
 
-    /// Checks that a group may start a generation.
-    fn check_generation(&self, name: &str, generation: &Generation) -> Result<(), ConsumerGroupError> {
-        let (members, stored_bytes) = match self.get(name) {
-            Some(group) => (group.members().len(), group.generation().size_bytes()),
-            None => (0, 0),
-        };
-        if members > 0 {
-            return Err(ConsumerGroupError::OtherProtocol { members });
+    /// Checks that a group may start a generation. Returns the size of its current one, in bytes.
+    fn replaced_generation_bytes(&self, name: &str) -> Result<usize, ConsumerGroupError> {
+        let Some(group) = self.get(name) else { return Ok(0) };
+        match group.members().len() {
+            0 => Ok(group.generation().size_bytes()),
+            members => Err(ConsumerGroupError::OtherProtocol { members }),
         }
-        // As for assignments: the coordinator already refuses new members if the shard is full.
-        if generation.size_bytes() > stored_bytes {
-            self.check_size(generation.size_bytes() - stored_bytes, ASSIGNED_SHARD_BYTES_MAX)?;
-        }
-        Ok(())
     }
 
     /// Changes a group, and creates it if necessary. `change` must change nothing if it fails.
@@ -289,13 +322,13 @@ impl Groups {
         let is_new = self.by_name.get(name).is_none();
         if is_new {
             let group = Arc::default();
-            self.size_bytes += size_bytes(name, &group);
+            self.usage.add(None, size_bytes(name, &group));
             self.by_name.insert(Arc::clone(name), group);
         }
         let group = self.by_name.get_mut(name).expect("a missing group was added above");
-        let before = size_bytes(name, group);
+        self.usage.remove(group.subject(), size_bytes(name, group));
         let result = change(Arc::make_mut(group));
-        self.size_bytes = self.size_bytes + size_bytes(name, group) - before;
+        self.usage.add(group.subject(), size_bytes(name, group));
         if is_new && result.is_err() {
             self.remove(name);
         }
@@ -304,7 +337,7 @@ impl Groups {
 
     fn remove(&mut self, name: &str) {
         if let Some(group) = self.by_name.remove(name) {
-            self.size_bytes -= size_bytes(name, &group);
+            self.usage.remove(group.subject(), size_bytes(name, &group));
         }
     }
 }

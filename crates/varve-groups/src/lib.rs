@@ -42,6 +42,7 @@ mod group;
 mod groups;
 mod limits;
 mod members;
+mod usage;
 
 pub use assignor::{Assignor, Subscriber, TopicPartitions};
 pub use classic::{

@@ -33,6 +33,11 @@ pub const SHARD_BYTES_MAX: usize = 12 * 1024 * 1024;
 /// the partitions of members that have left to others.
 pub const ASSIGNED_SHARD_BYTES_MAX: usize = 14 * 1024 * 1024;
 
+/// The part of [`SHARD_BYTES_MAX`] that the groups of one subject may take, so that it cannot fill the shard for all
+/// others. Assignments may exceed it as far as they may exceed that limit. It also limits the subject's part of the
+/// memory for classic members.
+pub(crate) const SUBJECT_SHARE_BYTES_MAX: usize = 4 * 1024 * 1024;
+
 /// Size of a generation of Kafka's classic protocol, in bytes: the metadata and assignments of all members. The command
 /// that stores it, or a change of its members, must stay below the largest one that a replicated log accepts (1 MiB).
 /// Members may fill half of it when they join; the rest is for assignments.

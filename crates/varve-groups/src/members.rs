@@ -282,7 +282,7 @@ impl Members {
 
     /// Checks the epoch of a heartbeat.
     fn check_epoch<'a>(&self, heartbeat: &'a Heartbeat) -> Result<HeartbeatEpoch<'a>, ConsumerGroupError> {
-        let Heartbeat { group: _, member: id, instance, epoch, subscription, owned } = heartbeat;
+        let Heartbeat { member: id, instance, epoch, subscription, owned, .. } = heartbeat;
         match self.by_id.get(id) {
             // A repeated join confirms nothing: it may have been delayed.
             Some(_) if *epoch == 0 => Ok(HeartbeatEpoch::Current { confirmed: None }),

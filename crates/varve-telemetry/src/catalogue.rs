@@ -187,6 +187,9 @@ metrics! {
     GROUP_COMMITTED = Kind::DynamicGauge, "varve.group.committed", "{record}", [CONSUMER_GROUP, TOPIC];
     /// Members of a consumer group.
     GROUP_MEMBERS = Kind::DynamicGauge, "varve.group.members", "{member}", [CONSUMER_GROUP];
+    /// Size of a shard of the consumer groups that this node leads, as a part of its limit. From 1 on, it refuses new groups and members.
+    GROUP_SHARD_USAGE = Kind::DynamicGauge, "varve.group.shard.usage", "1",
+        [Label { name: "shard", values: "number of the shard" }];
     /// Commits of offsets by consumer groups that this node coordinates.
     GROUP_COMMITS = Kind::Counter, "varve.group.commits", "{commit}", [];
     /// Assignments of partitions to the members of consumer groups that this node coordinates.

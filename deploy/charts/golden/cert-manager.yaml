@@ -5956,6 +5956,17 @@ spec:
         labels:
           severity: warning
           team: storage
+      - alert: VarveGroupShardFills
+        annotations:
+          description: A full shard refuses new groups and members.
+          runbook_url: https://example.com/varve/operations.html#varvegroupshardfills
+          summary: Shard {{ $labels.shard }} of the consumer groups fills up.
+        expr: max by (job, cluster, namespace, shard) (varve_group_shard_usage_ratio)
+          >= 0.8
+        for: 5m
+        labels:
+          severity: warning
+          team: storage
       - alert: VarveTopicsUnlisted
         annotations:
           description: There are more topics than metrics-topics-max. Totals include all

@@ -94,8 +94,9 @@ impl Shard {
                         drop(answer.send(results));
                     }
                 }
-                ClassicEffect::Propose { group, change } => {
-                    let storing = Arc::clone(self).store_generation(id, coordinator.term, group, change);
+                ClassicEffect::Propose { group, change, subject } => {
+                    let storing =
+                        Arc::clone(self).store_generation(id, coordinator.term, group, change, subject);
                     coordinator.storing.spawn(storing.boxed());
                 }
             }
@@ -115,10 +116,16 @@ impl Shard {
         term: Term,
         group: Arc<str>,
         change: GenerationChange,
+        subject: Option<Arc<str>>,
     ) {
         let outcome = loop {
-            let (group, change) = (Arc::clone(&group), change.clone());
-            match self.propose(term, Command::ChangeGeneration { group, change, now: self.now() }).await {
+            let command = Command::ChangeGeneration {
+                group: Arc::clone(&group),
+                change: change.clone(),
+                subject: subject.clone(),
+                now: self.now(),
+            };
+            match self.propose(term, command).await {
                 Ok(outcome) => break outcome,
                 Err(error) => {
                     tracing::debug!(%error, "a generation of a consumer group was not stored: trying again");

@@ -76,9 +76,14 @@ impl Coordinator {
 
     /// The groups whose shards this node leads, each with its state in the classic protocol.
     pub(super) fn led_groups(&self) -> Vec<(Arc<str>, Group, ClassicState)> {
-        let shards: Vec<Arc<Shard>> =
-            self.shards().values().map(|running| Arc::clone(&running.shard)).collect();
-        shards.iter().flat_map(|shard| shard.led_groups()).collect()
+        self.led_shards().iter().flat_map(|(_, shard)| shard.led_groups()).collect()
+    }
+
+    /// The shards that this node leads.
+    pub(super) fn led_shards(&self) -> Vec<(PartitionId, Arc<Shard>)> {
+        let shards = self.shards();
+        let led = shards.iter().filter(|(_, running)| running.shard.is_serving());
+        led.map(|(id, running)| (*id, Arc::clone(&running.shard))).collect()
     }
 
     /// A shard that this node has a replica of.
@@ -201,6 +206,7 @@ impl Broker {
             epoch: request.epoch,
             subscription,
             owned,
+            subject: ctx.subject_name(),
         });
         let wait_ms = u64::try_from(request.wait.as_millis()).unwrap_or(u64::MAX);
         let request = |wait_ms| {
@@ -336,7 +342,7 @@ impl Broker {
         if known.is_empty() {
             return Ok(refused);
         }
-        let request = GroupRequest::Commit { member, offsets: known };
+        let request = GroupRequest::Commit { member, offsets: known, subject: ctx.subject_name() };
         let GroupAnswer::Done { refused: others } = self.ask_coordinator(ctx, &group, request).await? else {
             return Err(unexpected_answer());
         };

@@ -1,4 +1,4 @@
-//! The lag of the consumer groups that this node coordinates, for metrics.
+//! The lag of the consumer groups that this node coordinates, and the size of their shards, for metrics and health.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -6,12 +6,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
 use tokio::task::yield_now;
 use tokio::time::{MissedTickBehavior, interval};
-use varve_groups::{ClassicState, CommittedOffset, Group};
+use varve_groups::{ClassicState, CommittedOffset, Group, SHARD_BYTES_MAX};
 use varve_types::{Offset, PartitionId, Timestamp};
 
 use super::lag::{PartitionLag, Position, READS_AT_ONCE};
+use super::shard::Shard;
 use crate::broker::Broker;
 use crate::topics::TopicPartition;
 
@@ -47,6 +49,17 @@ pub struct GroupLag {
     pub time_ms: u64,
 }
 
+/// How full a shard is.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ShardUsage {
+    /// The number of the shard, from 0 on.
+    pub shard: u32,
+    /// Its size in percent of its limit. From 100 on, it accepts no new groups and members.
+    pub percent: usize,
+    /// The name of its largest group; empty if it has none.
+    pub largest_group: String,
+}
+
 /// The metrics of the groups whose shards this node leads. A clone is another handle.
 #[derive(Clone, Debug, Default)]
 pub struct GroupMetrics(Arc<Inner>);
@@ -62,6 +75,7 @@ struct Inner {
 struct Latest {
     members: Vec<(String, usize)>,
     lags: Vec<GroupLag>,
+    shards: Vec<ShardUsage>,
 }
 
 impl GroupMetrics {
@@ -99,6 +113,12 @@ impl GroupMetrics {
     #[must_use]
     pub fn lags(&self) -> Vec<GroupLag> {
         self.latest().lags
+    }
+
+    /// How full each shard is, as last measured.
+    #[must_use]
+    pub fn shards(&self) -> Vec<ShardUsage> {
+        self.latest().shards
     }
 }
 
@@ -151,7 +171,21 @@ impl Broker {
             lags.iter().filter_map(|lag| members.remove_entry(&lag.group)).collect();
         reported.extend(members);
         reported.truncate(REPORTED_MAX);
-        Latest { members: reported, lags }
+        Latest { members: reported, lags, shards: self.shard_usage() }
+    }
+
+    /// How full the shards are that this node leads.
+    pub(crate) fn shard_usage(&self) -> Vec<ShardUsage> {
+        let usage = |(id, shard): (PartitionId, Arc<Shard>)| {
+            let state = shard.log.state();
+            let largest = state.iter().max_by_key(|(_, group)| group.size_bytes());
+            Some(ShardUsage {
+                shard: self.view.state().partition_name(id)?.1,
+                percent: state.size_bytes() * 100 / SHARD_BYTES_MAX,
+                largest_group: largest.map(|(name, _)| name.to_string()).unwrap_or_default(),
+            })
+        };
+        self.groups.led_shards().into_iter().filter_map(usage).collect()
     }
 
     /// The partitions for which the groups have committed offsets, without those whose leader does not answer.

@@ -22,7 +22,7 @@ mod tests;
 pub use coordinator::{MemberAssignment, MemberHeartbeat, NamedPartition, PartitionOffset};
 pub use describe::{CommittedPosition, CoordinatedGroup, GroupDescription, GroupMember, GroupState};
 pub use lag::PartitionLag;
-pub use metrics::{GroupLag, GroupMetrics};
+pub use metrics::{GroupLag, GroupMetrics, ShardUsage};
 pub use request::{GroupSummary, LeaveOptions};
 pub use varve_groups::{
     Assignor, CONSUMER_PROTOCOL_TYPE, ClassicGroupError, ClassicState, CommittedOffset, CommittingMember,

@@ -17,7 +17,7 @@ pub(crate) enum GroupRequest {
     /// Remove a member. The answer is [`GroupAnswer::Done`].
     Leave { member: Arc<str>, options: LeaveOptions },
     /// Store offsets. The answer is [`GroupAnswer::Done`].
-    Commit { member: Option<CommittingMember>, offsets: Vec<NewOffset> },
+    Commit { member: Option<CommittingMember>, offsets: Vec<NewOffset>, subject: Option<Arc<str>> },
     /// Delete offsets. The answer is [`GroupAnswer::Done`].
     DeleteOffsets { partitions: Vec<PartitionId> },
     /// Delete the group. The answer is [`GroupAnswer::Done`].

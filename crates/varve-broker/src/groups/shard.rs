@@ -93,9 +93,14 @@ impl Shard {
         self.log.partition().is_same_replica(log.partition())
     }
 
+    /// Whether this node serves the shard.
+    pub(super) fn is_serving(&self) -> bool {
+        self.serving.borrow().is_some()
+    }
+
     /// The groups, each with its state in the classic protocol; none if another node leads the shard.
     pub(super) fn led_groups(&self) -> Vec<(Arc<str>, Group, ClassicState)> {
-        if self.serving.borrow().is_none() {
+        if !self.is_serving() {
             return Vec::new();
         }
         let state = self.log.state();
@@ -332,7 +337,12 @@ impl Shard {
             }
             // Changes only the time of the last use.
             let change = GenerationChange::Update { removed: Vec::new(), returned: Vec::new() };
-            let command = Command::ChangeGeneration { group: Arc::clone(group), change, now: self.now() };
+            let command = Command::ChangeGeneration {
+                group: Arc::clone(group),
+                change,
+                subject: None,
+                now: self.now(),
+            };
             if !matches!(self.propose(term, command).await, Ok(Ok(_))) {
                 return;
             }
@@ -424,12 +434,13 @@ impl Shard {
                 left.await.unwrap_or_else(|_| Err(no_leader()))?;
                 Ok(GroupAnswer::Done { refused: Vec::new() })
             }
-            GroupRequest::Commit { member, offsets } => {
+            GroupRequest::Commit { member, offsets, subject } => {
                 if member.is_none() {
                     self.check_no_classic_members(group)?;
                 }
                 self.context.metrics.count_commit();
-                let command = Command::Commit { group: Arc::clone(group), member, offsets, now: self.now() };
+                let command =
+                    Command::Commit { group: Arc::clone(group), member, offsets, subject, now: self.now() };
                 let refused = self.change(term, group, command).await?.refused.into_iter();
                 let refused = refused.map(|(id, error)| (id, consumer_group_error(group, error))).collect();
                 Ok(GroupAnswer::Done { refused })

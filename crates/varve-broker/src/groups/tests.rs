@@ -16,11 +16,11 @@ use super::coordinator::shard_of;
 use super::shard::{CLEANUP_INTERVAL, Shard};
 use super::{
     ClassicGroupError, ClassicState, GroupState, JoinGroup, JoinedGroup, LeaveOptions, MemberHeartbeat,
-    MemberIdentity, NamedPartition, PartitionOffset, Protocol, SyncGroup,
+    MemberIdentity, NamedPartition, OFFSET_METADATA_BYTES_MAX, PartitionOffset, Protocol, SyncGroup,
 };
-use crate::Broker;
 use crate::test_cluster::{TestCluster, anyone, register, subject, until, within};
 use crate::topics::GROUPS_TOPIC;
+use crate::{Broker, RequestContext};
 
 const GROUP: &str = "billing";
 const ORDERS: &str = "orders";
@@ -231,7 +231,8 @@ async fn commit_long_ago(broker: &Broker, shard: &Shard, group: &str) -> Result<
     let partition = broker.topics.known(ORDERS).unwrap().partition(0).unwrap().id().unwrap();
     let offsets =
         vec![NewOffset { partition, offset: Offset::new(7), leader_epoch: -1, metadata: "".into() }];
-    let commit = Command::Commit { group: group.into(), member: None, offsets, now: Timestamp::new(1) };
+    let commit =
+        Command::Commit { group: group.into(), member: None, offsets, subject: None, now: Timestamp::new(1) };
     shard.propose(shard.serving_term().await?, commit).await?.unwrap();
     Ok(())
 }
@@ -314,6 +315,7 @@ async fn description_of_a_group_looks_up_the_partitions_of_all_members_at_once()
             epoch: 0,
             subscription: Some(Subscription { session_timeout_ms: 1_800_000, ..Subscription::default() }),
             owned: None,
+            subject: None,
         };
         let missing = members.iter().filter(|(id, _)| owns_none(id));
         let heartbeats = missing.map(|(id, _)| shard.propose(term, Command::Heartbeat(heartbeat(id))));
@@ -755,4 +757,39 @@ async fn groups_are_not_listed_while_a_shard_has_no_leader() {
     broker.shutdown.begin();
     let refused = within(broker.coordinated_groups(&anyone())).await.unwrap_err();
     assert_eq!(refused.reason, Reason::NoLeader);
+}
+
+#[tokio::test]
+async fn a_subject_has_a_share_of_a_shard_and_health_reports_a_full_one() {
+    const PARTITIONS: u32 = 20;
+    let cluster = TestCluster::start(1).await;
+    cluster.create_topic(ORDERS, PARTITIONS).await;
+    let broker = cluster.coordinator(GROUP).await;
+    let large = |partition| PartitionOffset {
+        target: NamedPartition { topic: topic(ORDERS), topic_id: String::new(), partition },
+        metadata: "x".repeat(OFFSET_METADATA_BYTES_MAX),
+        ..offset(0).remove(0)
+    };
+    let shard_of = |group: &str| shard_of(broker.topics.known(GROUPS_TOPIC).unwrap(), group).partition;
+    let mut names = (0..).map(|number| format!("g{number}")).filter(|name| shard_of(name) == shard_of(GROUP));
+    let mut commit = async |ctx: &RequestContext| {
+        let offsets = (0..PARTITIONS).map(large).collect();
+        within(broker.commit_offsets(ctx, &names.next().unwrap(), None, offsets)).await
+    };
+    let percent = || broker.shard_usage().iter().map(|usage| usage.percent).max().unwrap();
+    let is_reported = |lines: &[String]| lines.iter().any(|line| line.contains("of the consumer groups"));
+
+    let evil = subject("evil", "p, evil, group:g*, consume\np, evil, orders, consume\n");
+    while commit(&evil).await.is_ok() {}
+    assert!(percent() < 50, "{} %", percent());
+    assert_eq!(commit(&evil).await.unwrap_err().reason, Reason::Quota);
+    assert!(!is_reported(&within(broker.cluster_health(&anyone())).await.warnings));
+
+    while percent() < 90 {
+        commit(&anyone()).await.unwrap();
+    }
+    let health = within(broker.cluster_health(&anyone())).await;
+    assert!(is_reported(&health.warnings) && !is_reported(&health.problems), "{health:?}");
+    while commit(&anyone()).await.is_ok() {}
+    assert!(is_reported(&within(broker.cluster_health(&anyone())).await.problems));
 }

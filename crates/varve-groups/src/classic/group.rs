@@ -41,6 +41,8 @@ pub(super) struct ClassicGroup {
     has_unstored_changes: bool,
     proposal: Option<Proposal>,
     leaving: Vec<WaitingLeave>,
+    /// The subject of the newest JoinGroup request. The group counts for it.
+    pub(super) subject: Option<Arc<str>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -122,7 +124,7 @@ impl Step<'_> {
 
 impl ClassicGroup {
     /// Continues a group from the replicated state. Every member has a full session timeout.
-    pub(super) fn new(now: Duration, stored: &Generation) -> Self {
+    pub(super) fn new(now: Duration, stored: &Generation, subject: Option<Arc<str>>) -> Self {
         let restore = |(id, member)| (Arc::clone(id), ClassicMember::restored(now, &stored.protocol, member));
         let members: BTreeMap<_, _> = stored.members.iter().map(restore).collect();
         let skipped = if members.is_empty() { 0 } else { SKIPPED_GENERATIONS };
@@ -139,6 +141,7 @@ impl ClassicGroup {
             has_unstored_changes: false,
             proposal: None,
             leaving: Vec::new(),
+            subject,
         };
         if stored.has_lost_members && !group.members.is_empty() {
             group.phase = group.joining_phase(now);
@@ -200,6 +203,7 @@ impl ClassicGroup {
     // JoinGroup
 
     pub(super) fn join(&mut self, step: &mut Step<'_>, request: RequestId, join: &JoinGroup) {
+        self.subject.clone_from(&join.subject);
         if let Err(error) = self.try_join(step, request, join) {
             step.answer_join(request, Err(error));
         }
@@ -727,7 +731,8 @@ impl ClassicGroup {
             return self.propose(step, group);
         };
         self.proposal = Some(proposal);
-        step.effects.push(ClassicEffect::Propose { group: Arc::clone(group), change });
+        let subject = self.subject.clone();
+        step.effects.push(ClassicEffect::Propose { group: Arc::clone(group), change, subject });
     }
 
     /// Returns the changes of members since the stored generation, if there are any.

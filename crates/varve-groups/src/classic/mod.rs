@@ -21,9 +21,10 @@ pub use request::{
 
 use crate::limits::{
     CLASSIC_MEMORY_BYTES_MAX, CLASSIC_SESSION_TIMEOUT_MS, GROUP_NAME_BYTES_MAX, MEMBER_ID_BYTES_MAX,
-    PROTOCOLS_MAX, SHARD_BYTES_MAX,
+    PROTOCOLS_MAX, SUBJECT_SHARE_BYTES_MAX,
 };
-use crate::{CommittingMember, ConsumerGroupError, Generation, Groups, Response};
+use crate::usage::Usage;
+use crate::{CommittingMember, ConsumerGroupError, Generation, Group, Groups, Response};
 
 /// The coordinator of the groups in a shard that use Kafka's classic protocol, on the node that leads the shard.
 ///
@@ -45,7 +46,7 @@ pub struct ClassicGroups {
     /// The groups with a deadline, the next one first.
     deadlines: BTreeSet<(Duration, Arc<str>)>,
     /// The approximate memory of all groups, in bytes.
-    memory_bytes: usize,
+    memory: Usage,
 }
 
 /// A group, with the deadline and the memory that [`ClassicGroups`] has counted for it.
@@ -62,7 +63,8 @@ impl ClassicGroups {
     /// members have left it since its last rebalance.
     #[must_use]
     pub fn new(now: Duration, groups: &Groups) -> Self {
-        let mut coordinator = Self { by_name: HashMap::new(), deadlines: BTreeSet::new(), memory_bytes: 0 };
+        let mut coordinator =
+            Self { by_name: HashMap::new(), deadlines: BTreeSet::new(), memory: Usage::default() };
         for (name, _) in groups.iter().filter(|(_, group)| !group.generation().members.is_empty()) {
             coordinator.step(now, groups, name, |_, _| {});
         }
@@ -134,12 +136,16 @@ impl ClassicGroups {
             return Err(ClassicGroupError::InconsistentProtocol);
         }
         // Members that have an id can join until twice the limit is reached: they may send more metadata than before.
-        let memory_max = CLASSIC_MEMORY_BYTES_MAX * if member.is_empty() { 1 } else { 2 };
-        if self.memory_bytes > memory_max {
-            return limit("the memory for groups, in bytes,", memory_max);
+        let factor = if member.is_empty() { 1 } else { 2 };
+        if self.memory.total() > factor * CLASSIC_MEMORY_BYTES_MAX {
+            return limit("the memory for groups, in bytes,", factor * CLASSIC_MEMORY_BYTES_MAX);
         }
-        if member.is_empty() && groups.size_bytes() > SHARD_BYTES_MAX {
-            return limit("the size of all groups in the shard, in bytes,", SHARD_BYTES_MAX);
+        let of_subject = join.subject.as_ref().map_or(0, |subject| self.memory.of(subject));
+        if of_subject > factor * SUBJECT_SHARE_BYTES_MAX {
+            return limit("the memory for this client's groups, in bytes,", factor * SUBJECT_SHARE_BYTES_MAX);
+        }
+        if member.is_empty() {
+            groups.check_limits(&join.group, join.subject.as_ref())?;
         }
         Ok(())
     }
@@ -240,20 +246,20 @@ impl ClassicGroups {
         let stored = groups.get(name).map_or(&empty, |group| group.generation());
         let mut group = match self.by_name.remove(name) {
             Some(Tracked { group, deadline, memory_bytes }) => {
-                self.memory_bytes -= memory_bytes;
+                self.memory.remove(group.subject.as_ref(), memory_bytes);
                 if let Some(deadline) = deadline {
                     self.deadlines.remove(&(deadline, Arc::clone(name)));
                 }
                 group
             }
-            None => ClassicGroup::new(now, stored),
+            None => ClassicGroup::new(now, stored, groups.get(name).and_then(Group::subject).cloned()),
         };
         let mut step = Step { now, stored, effects: Vec::new() };
         run(&mut group, &mut step);
         group.propose(&mut step, name);
         if !group.is_idle() {
             let (deadline, memory_bytes) = (group.deadline(), group.memory_bytes());
-            self.memory_bytes += memory_bytes;
+            self.memory.add(group.subject.as_ref(), memory_bytes);
             self.deadlines.extend(deadline.map(|deadline| (deadline, Arc::clone(name))));
             self.by_name.insert(Arc::clone(name), Tracked { group, deadline, memory_bytes });
         }

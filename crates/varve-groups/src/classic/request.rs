@@ -45,6 +45,8 @@ pub enum ClassicEffect {
         group: Arc<str>,
         /// The change.
         change: GenerationChange,
+        /// The subject of the member that has joined last.
+        subject: Option<Arc<str>>,
     },
 }
 
@@ -64,6 +66,8 @@ pub struct JoinGroup {
     pub group: Arc<str>,
     /// The member. Its id is empty when it joins for the first time.
     pub identity: MemberIdentity,
+    /// The subject of the client, see [`Group::subject`](crate::Group::subject).
+    pub subject: Option<Arc<str>>,
     /// The id to give to a member without one. It must be new and hard to guess: Kafka appends a UUID to the client id.
     pub new_id: Arc<str>,
     /// Whether a new member has to join again with the id that it is given (KIP-394; version 4 and later).

@@ -625,6 +625,7 @@ fn an_empty_group_changes_its_protocol_and_keeps_its_offsets() {
         epoch: 0,
         subscription: Some(Subscription::default()),
         owned: None,
+        subject: None,
     });
     let mut group = stable(&["a"]);
     group.commit(&dynamic("a"), 1, 1, 10).unwrap();
@@ -646,8 +647,15 @@ fn a_member_of_the_other_protocol_may_come_first() {
     group.advance(SECOND);
     let subscription = Some(Subscription::default());
     let (group_name, member) = (GROUP.into(), "native".into());
-    let heartbeat =
-        Heartbeat { group: group_name, member, instance: None, epoch: 0, subscription, owned: None };
+    let heartbeat = Heartbeat {
+        group: group_name,
+        member,
+        instance: None,
+        epoch: 0,
+        subscription,
+        owned: None,
+        subject: None,
+    };
     group.apply(&Command::Heartbeat(heartbeat)).unwrap();
     let request = group.sync(&sync_of(dynamic("a"), 1));
     assert_eq!(group.synced(request), Some(Err(ClassicGroupError::InconsistentProtocol)));
@@ -735,4 +743,28 @@ fn memory_is_limited_for_members_that_have_an_id() {
         }
     }
     assert!((10..20).contains(&refused), "{refused} of 20 members were refused");
+}
+
+#[test]
+fn one_subject_cannot_take_all_memory_for_members() {
+    let mut group = Coordinator::new();
+    let protocols = vec![protocol("range", &vec![0; 400_000])];
+    let mut is_refused = |subject: &str, number: usize| {
+        let request = group.join(&JoinGroup {
+            group: format!("{subject}-{number}").into(),
+            subject: Some(subject.into()),
+            protocols: protocols.clone(),
+            ..consumer("", "a")
+        });
+        matches!(group.joined(request), Some(Err(ClassicGroupError::LimitReached { .. })))
+    };
+    assert!((0..20).any(|number| is_refused("evil", number)));
+    assert!(!is_refused("good", 0));
+}
+
+#[test]
+fn a_generation_counts_for_the_subject_of_its_members() {
+    let mut group = Coordinator::new();
+    stabilize(&mut group, &[JoinGroup { subject: Some("alice".into()), ..consumer("", "a") }]);
+    assert_eq!(group.groups.get(GROUP).unwrap().subject(), Some(&"alice".into()));
 }

@@ -66,9 +66,9 @@ impl Coordinator {
                 ClassicEffect::Joined { request, result } => (request, Answer::Joined(result)),
                 ClassicEffect::Synced { request, result } => (request, Answer::Synced(result)),
                 ClassicEffect::Left { request, results } => (request, Answer::Left(results)),
-                ClassicEffect::Propose { group, change } => {
+                ClassicEffect::Propose { group, change, subject } => {
                     let now = Timestamp::new(i64::try_from(self.now.as_millis()).unwrap());
-                    self.log.push_back(Command::ChangeGeneration { group, change, now });
+                    self.log.push_back(Command::ChangeGeneration { group, change, subject, now });
                     continue;
                 }
             };
@@ -158,7 +158,7 @@ impl Coordinator {
             metadata: "".into(),
         };
         let (offsets, now) = (offsets.iter().map(offset).collect(), Timestamp::new(1));
-        Ok(Command::Commit { group: GROUP.into(), member, offsets, now })
+        Ok(Command::Commit { group: GROUP.into(), member, offsets, subject: None, now })
     }
 
     pub(crate) fn commit(
@@ -206,20 +206,25 @@ impl Coordinator {
 
 /// Commits offsets for another group until the shard accepts no more.
 pub(crate) fn fill_shard(groups: &mut Groups) {
+    let is_refused = |number| groups.apply(&large_commit("large", None, number)).is_err();
+    assert!((0..1_000).any(is_refused), "the size of a shard is not limited");
+}
+
+/// A commit of 400 KiB. Commits with different numbers have different partitions.
+pub(crate) fn large_commit(group: &str, subject: Option<&str>, number: u64) -> Command {
     let offset = |partition| NewOffset {
         partition: PartitionId::new(partition),
         offset: Offset::new(1),
         leader_epoch: -1,
         metadata: "x".repeat(OFFSET_METADATA_BYTES_MAX).into(),
     };
-    for number in 0..1_000 {
-        let offsets = (number * 100..(number + 1) * 100).map(offset).collect();
-        let (group, now) = ("large".into(), Timestamp::new(1));
-        if groups.apply(&Command::Commit { group, member: None, offsets, now }).is_err() {
-            return;
-        }
+    Command::Commit {
+        group: group.into(),
+        member: None,
+        offsets: (number * 100..(number + 1) * 100).map(offset).collect(),
+        subject: subject.map(Arc::from),
+        now: Timestamp::new(1),
     }
-    panic!("the size of a shard is not limited");
 }
 
 /// The JoinGroup request of a consumer with version 3 of the protocol, which needs only one request. The session

@@ -111,6 +111,7 @@ impl Model {
             epoch: client.epoch,
             subscription: (client.epoch == 0).then_some(subscription),
             owned: Some(client.owned.keys().copied().collect()),
+            subject: None,
         }
     }
 
@@ -133,6 +134,7 @@ impl Model {
             group: "g".into(),
             member: Some(member),
             offsets: client.owned.iter().map(offset).collect(),
+            subject: None,
             now: Timestamp::new(1),
         };
         self.network.push(Message::Commit(number, commit, client.owned.clone()));

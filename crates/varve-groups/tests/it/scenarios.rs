@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use varve_groups::{
     Assignor, Command, CommittingMember, ConsumerGroupError, Groups, Heartbeat, NewOffset, Response,
-    Subscription,
+    SHARD_BYTES_MAX, Subscription,
 };
 use varve_types::{Offset, PartitionId, Timestamp};
 
-use crate::coordinator::fill_shard;
+use crate::coordinator::{fill_shard, large_commit};
 
 /// A group that subscribes to topic `t`, whose partitions are numbered from 1 on.
 struct Tester {
@@ -50,6 +50,7 @@ impl Tester {
             epoch,
             subscription: (epoch == 0).then_some(subscription),
             owned: owned.map(|owned| owned.iter().copied().map(PartitionId::new).collect()),
+            subject: None,
         };
         if self.groups.would_change(&heartbeat)? {
             self.apply(&Command::Heartbeat(heartbeat))?;
@@ -96,6 +97,7 @@ impl Tester {
             group: "g".into(),
             member,
             offsets: vec![offset],
+            subject: None,
             now: Timestamp::new(1),
         })
     }
@@ -114,6 +116,7 @@ fn join(member: &str, instance: Option<&str>) -> Heartbeat {
         epoch: 0,
         subscription: Some(Subscription { topics: vec!["t".into()], ..Subscription::default() }),
         owned: None,
+        subject: None,
     }
 }
 
@@ -151,6 +154,7 @@ fn members_that_wait_for_a_free_partition_are_reported() {
         epoch,
         subscription: None,
         owned: Some(kept.into_iter().map(PartitionId::new).collect()),
+        subject: None,
     };
     assert_eq!(group.apply(&Command::Heartbeat(heartbeat)).unwrap().ready, ["b".into()]);
 }
@@ -372,7 +376,7 @@ fn offsets_take_no_more_than_their_counted_size() {
     let offsets = (1_000_000..1_001_000).map(offset).collect();
     let (group, now) = ("g".into(), Timestamp::new(1_800_000_000_000));
     let mut groups = Groups::default();
-    groups.apply(&Command::Commit { group, member: None, offsets, now }).unwrap();
+    groups.apply(&Command::Commit { group, member: None, offsets, subject: None, now }).unwrap();
     let (stored, counted) = (groups.encode().len(), groups.size_bytes());
     assert!(stored <= counted, "{stored} bytes count as {counted}");
 }
@@ -402,4 +406,25 @@ fn a_member_that_repeats_its_subscription_gets_partitions_in_a_full_shard() {
     fill_shard(&mut group.groups);
     assert_eq!(group.heartbeat("a", 0, Some(&[])).unwrap().1, [1, 2]);
     assert!(group.heartbeat("b", 0, Some(&[])).is_err(), "new members are refused");
+}
+
+#[test]
+fn one_subject_cannot_fill_a_shard() {
+    let mut groups = Groups::default();
+    let commit = |number| large_commit(&format!("evil-{number}"), Some("evil"), number);
+    let accepted = (0..1_000).take_while(|number| groups.apply(&commit(*number)).is_ok()).count();
+    assert!(accepted > 0 && groups.size_bytes() < SHARD_BYTES_MAX / 2, "{accepted} commits");
+    let mut groups = Groups::decode(&groups.encode()).unwrap();
+    let join_as =
+        |name: &str| Command::Heartbeat(Heartbeat { subject: Some(name.into()), ..join(name, None) });
+    assert!(matches!(groups.apply(&join_as("evil")), Err(ConsumerGroupError::LimitReached { .. })));
+    groups.apply(&commit(0)).expect("offsets that take no more space are accepted");
+
+    groups.apply(&join_as("good")).unwrap();
+    groups.apply(&large_commit("shared", Some("good"), 0)).unwrap();
+    assert!(groups.apply(&large_commit("shared", Some("evil"), 1)).is_err(), "it cannot use another share");
+
+    groups.apply(&Command::DeleteGroup { group: "evil-0".into() }).unwrap();
+    groups.apply(&join_as("evil")).unwrap();
+    assert_eq!(Groups::decode(&groups.encode()).unwrap(), groups);
 }

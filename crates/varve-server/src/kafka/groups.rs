@@ -59,6 +59,7 @@ pub(super) async fn join_group(call: Call, request: JoinGroupRequest) -> JoinGro
     let join = JoinGroup {
         group: request.group_id.as_str().into(),
         identity: identity(&request.member_id, request.group_instance_id.as_deref()),
+        subject: call.ctx.subject_name(),
         new_id: format!("{}-{}", call.client_id, new_uuid(&call)).into(),
         requires_id: call.version >= 4,
         may_skip_assignment: call.version >= 9,

@@ -189,6 +189,12 @@ fn register_groups(telemetry: &Telemetry, groups: &GroupMetrics) {
             report(count as f64, &[KeyValue::new("consumer_group", group)]);
         }
     });
+    let shards = groups.clone();
+    telemetry.observe(&c::GROUP_SHARD_USAGE, move |report| {
+        for usage in shards.shards() {
+            report(usage.percent as f64 / 100.0, &[KeyValue::new("shard", i64::from(usage.shard))]);
+        }
+    });
     let commits = groups.clone();
     telemetry.observe(&c::GROUP_COMMITS, move |report| report(commits.commits() as f64, &[]));
     let rebalances = groups.clone();
