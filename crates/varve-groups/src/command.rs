@@ -1,5 +1,6 @@
 //! The commands that change groups.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -51,13 +52,12 @@ pub enum Command {
         /// The current time.
         now: Timestamp,
     },
-    /// Deletes offsets. Rejected if a member owns one of the partitions, or the group has members that use Kafka's
-    /// classic protocol.
+    /// Deletes offsets. Rejected if a member reads one of the topics, or still owns one of the partitions.
     DeleteOffsets {
         /// The group.
         group: Arc<str>,
-        /// Their partitions.
-        partitions: Vec<PartitionId>,
+        /// Their partitions, by topic.
+        topics: BTreeMap<Arc<str>, Vec<PartitionId>>,
     },
     /// Deletes a group without members, with its offsets.
     DeleteGroup {

@@ -1,13 +1,16 @@
 //! A group: its members and its committed offsets.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use varve_types::{Offset, PartitionId, Timestamp};
 
 use crate::limits::OFFSET_METADATA_BYTES_MAX;
-use crate::{CommittingMember, ConsumerGroupError, Generation, GenerationChange, Members, NewOffset};
+use crate::{
+    CONSUMER_PROTOCOL_TYPE, CommittingMember, ConsumerGroupError, Generation, GenerationChange, Members,
+    NewOffset, assigned_partitions, subscribed_topics,
+};
 
 /// A consumer group. Its members use either the protocol of KIP-848 or Kafka's classic one. The first member of
 /// an empty group determines the protocol. The offsets remain.
@@ -47,6 +50,26 @@ impl CommittedOffset {
     }
 }
 
+/// The topics that the members of a group read.
+#[derive(Debug)]
+pub enum ReadTopics<'a> {
+    /// The topics that they subscribe to, or that are assigned to them.
+    Known(BTreeSet<&'a str>),
+    /// The members are not consumers, but for example workers of Kafka Connect. They may read any topic.
+    Unknown,
+}
+
+impl ReadTopics<'_> {
+    /// Whether a member may read a topic.
+    #[must_use]
+    pub fn contains(&self, topic: &str) -> bool {
+        match self {
+            Self::Known(topics) => topics.contains(topic),
+            Self::Unknown => true,
+        }
+    }
+}
+
 impl Group {
     /// Its members that use the protocol of KIP-848.
     #[must_use]
@@ -71,6 +94,21 @@ impl Group {
     #[must_use]
     pub fn is_settled(&self) -> bool {
         if self.is_classic() { !self.generation.has_lost_members } else { self.members.are_settled() }
+    }
+
+    /// The topics that its members read.
+    #[must_use]
+    pub fn read_topics(&self) -> ReadTopics<'_> {
+        if self.is_classic() && *self.generation.protocol_type != *CONSUMER_PROTOCOL_TYPE {
+            return ReadTopics::Unknown;
+        }
+        let subscribed = self.members.iter().flat_map(|(_, member)| &member.subscription.topics);
+        let mut topics: BTreeSet<&str> = subscribed.map(Arc::as_ref).collect();
+        for member in self.generation.members.values() {
+            topics.extend(subscribed_topics(&member.metadata));
+            topics.extend(assigned_partitions(&member.assignment).into_iter().map(|(topic, _)| topic));
+        }
+        ReadTopics::Known(topics)
     }
 
     /// Its committed offsets.

@@ -168,15 +168,16 @@ impl Groups {
                 })?;
                 Ok(Response { refused, ..Response::default() })
             }
-            Command::DeleteOffsets { group: name, partitions } => {
+            Command::DeleteOffsets { group: name, topics } => {
                 let group = self.existing(name)?;
+                let read = group.read_topics();
                 let is_owned = |partition: &PartitionId| group.members().owner(*partition).is_some();
-                // The state does not show who owns a partition in the classic protocol.
-                if !group.generation().members.is_empty() || partitions.iter().any(is_owned) {
+                if topics.keys().any(|topic| read.contains(topic)) || topics.values().flatten().any(is_owned)
+                {
                     return Err(ConsumerGroupError::NotEmpty { members: group.member_count() });
                 }
                 self.change(name, |group| {
-                    group.delete_offsets(partitions);
+                    topics.values().for_each(|partitions| group.delete_offsets(partitions));
                     Ok(Response::default())
                 })
             }

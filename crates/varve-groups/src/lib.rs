@@ -53,7 +53,7 @@ pub use classic::{
 pub use command::{Command, CommittingMember, Heartbeat, NewOffset, Response, Subscription};
 pub use error::ConsumerGroupError;
 pub use generation::{Generation, GenerationChange, GenerationMember, ReturnedMember};
-pub use group::{CommittedOffset, Group};
+pub use group::{CommittedOffset, Group, ReadTopics};
 pub use groups::{DecodeError, Groups};
 pub use limits::{
     ASSIGNED_SHARD_BYTES_MAX, GENERATION_BYTES_MAX, GROUP_NAME_BYTES_MAX, MEMBER_ID_BYTES_MAX,

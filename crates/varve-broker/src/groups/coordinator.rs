@@ -351,7 +351,7 @@ impl Broker {
         Ok(refused)
     }
 
-    /// Deletes offsets of partitions that no member owns.
+    /// Deletes offsets of topics that no member reads.
     ///
     /// # Errors
     /// `PERMISSION_DENIED`; `GROUP_NOT_FOUND`; `GROUP_NOT_EMPTY`.
@@ -363,8 +363,11 @@ impl Broker {
         partitions: &[NamedPartition],
     ) -> Result<(), ApiError> {
         ctx.authorize_object(Action::Delete, Object::Group(group)).await?;
-        let request = GroupRequest::DeleteOffsets { partitions: self.partition_ids(partitions).await? };
-        self.ask_existing(ctx, group, request).await.map(drop)
+        let mut topics = BTreeMap::<Arc<str>, Vec<PartitionId>>::new();
+        for target in self.topic_partitions(self.partition_ids(partitions).await?).await? {
+            topics.entry(target.topic.name.as_str().into()).or_default().extend(target.id());
+        }
+        self.ask_existing(ctx, group, GroupRequest::DeleteOffsets { topics }).await.map(drop)
     }
 
     /// Deletes a group that has no members, with its offsets.

@@ -18,8 +18,8 @@ pub(crate) enum GroupRequest {
     Leave { member: Arc<str>, options: LeaveOptions },
     /// Store offsets. The answer is [`GroupAnswer::Done`].
     Commit { member: Option<CommittingMember>, offsets: Vec<NewOffset>, subject: Option<Arc<str>> },
-    /// Delete offsets. The answer is [`GroupAnswer::Done`].
-    DeleteOffsets { partitions: Vec<PartitionId> },
+    /// Delete the offsets of partitions, which are listed by topic. The answer is [`GroupAnswer::Done`].
+    DeleteOffsets { topics: BTreeMap<Arc<str>, Vec<PartitionId>> },
     /// Delete the group. The answer is [`GroupAnswer::Done`].
     Delete,
     /// Read the offsets of these partitions, or all. The answer is [`GroupAnswer::Offsets`].

@@ -1,13 +1,14 @@
 //! The state of a shard's members that is not replicated: their session timeouts, the heartbeats that wait for a
 //! change, and the members that have left.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use varve_groups::Member;
+use varve_types::{PartitionId, Timestamp};
 
 /// Members in each half of [`DepartedMembers`]. If one was forgotten, a delayed request to join can add it again. It is
 /// then removed when its session expires.
@@ -23,6 +24,9 @@ pub(super) struct Sessions {
     /// Groups that need a new assignment.
     pub(super) awaiting_assignment: BTreeSet<Arc<str>>,
     pub(super) departed: DepartedMembers,
+    /// The expired offsets of running groups, by group and partition, with the time since which no member has read
+    /// their topic.
+    pub(super) unread_since: BTreeMap<(Arc<str>, PartitionId), Timestamp>,
 }
 
 /// The session of a member.
@@ -253,7 +257,6 @@ impl DepartedMembers {
 mod tests {
     use super::*;
     use tokio::time::advance;
-    use varve_types::PartitionId;
 
     const SECOND: Duration = Duration::from_secs(1);
 

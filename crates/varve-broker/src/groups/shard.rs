@@ -5,6 +5,7 @@
 //! leader causes no rebalance.
 
 use std::borrow::Cow;
+use std::cell::LazyCell;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -48,6 +49,10 @@ const CHANGES_AT_ONCE: usize = 100;
 
 /// How often expired groups and the offsets of deleted topics are looked for.
 pub(super) const CLEANUP_INTERVAL: Duration = Duration::from_secs(60);
+
+/// How long a running group must not read a topic until its expired offsets are deleted, in milliseconds. The only
+/// member that reads an idle topic must not lose them while it restarts.
+const UNREAD_MS_MIN: i64 = 24 * 3_600_000;
 
 /// The settings of the shards, and the parts of the node that they use.
 #[derive(Clone, Debug)]
@@ -206,7 +211,7 @@ impl Shard {
         }
     }
 
-    fn sessions(&self) -> MutexGuard<'_, Sessions> {
+    pub(super) fn sessions(&self) -> MutexGuard<'_, Sessions> {
         self.sessions.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -317,7 +322,7 @@ impl Shard {
         true
     }
 
-    /// Deletes groups that were not used for a long time, and the offsets of deleted topics.
+    /// Deletes groups and offsets that were not used for a long time, and the offsets of deleted topics.
     pub(super) async fn clean_up(&self, term: Term) {
         self.add_missing_sessions();
         let (state, metadata) = (self.log.state(), self.context.view.state());
@@ -328,6 +333,10 @@ impl Shard {
         let retention_ms = i64::try_from(self.context.retention.as_millis()).unwrap_or(i64::MAX);
         let now = self.context.peers.retention_time();
         let before = Timestamp::new(now.get().saturating_sub(retention_ms));
+        let unread_before = Timestamp::new(now.get().saturating_sub(retention_ms.min(UNREAD_MS_MIN)));
+        let deletions = self.unread_offsets(before, unread_before).into_iter().take(CHANGES_AT_ONCE);
+        // The next cleanup finds those again that fail.
+        drop(join_all(deletions.map(|command| self.propose(term, command))).await);
         let expired = state.expired(before);
         for group in &expired {
             // The log does not contain members of the classic protocol that have joined since the last rebalance. They
@@ -352,6 +361,37 @@ impl Shard {
             // them after its generation is stored, and a group with members does not expire.
             drop(self.propose(term, Command::Expire { before }).await);
         }
+    }
+
+    /// Finds the offsets that running groups have committed before a time, in topics that they do not read. Returns the
+    /// commands that delete those that were first found before `unread_before`.
+    fn unread_offsets(&self, before: Timestamp, unread_before: Timestamp) -> Vec<Command> {
+        let state = self.log.state();
+        let metadata = self.context.view.state();
+        let former = std::mem::take(&mut self.sessions().unread_since);
+        let mut unread_since = BTreeMap::new();
+        let mut commands = Vec::new();
+        for (name, group) in state.iter().filter(|(_, group)| group.member_count() > 0) {
+            let read = LazyCell::new(|| group.read_topics());
+            let mut topics = BTreeMap::<Arc<str>, Vec<PartitionId>>::new();
+            for (id, _) in group.offsets().iter().filter(|(_, offset)| offset.committed_at < before) {
+                let Some((topic, _)) = metadata.partition_name(*id) else { continue };
+                if read.contains(topic) {
+                    continue;
+                }
+                let offset = (Arc::clone(name), *id);
+                let since = former.get(&offset).copied().unwrap_or_else(|| self.now());
+                unread_since.insert(offset, since);
+                if since < unread_before {
+                    topics.entry(topic.into()).or_default().push(*id);
+                }
+            }
+            if !topics.is_empty() {
+                commands.push(Command::DeleteOffsets { group: Arc::clone(name), topics });
+            }
+        }
+        self.sessions().unread_since = unread_since;
+        commands
     }
 
     pub(super) async fn propose(
@@ -445,9 +485,8 @@ impl Shard {
                 let refused = refused.map(|(id, error)| (id, consumer_group_error(group, error))).collect();
                 Ok(GroupAnswer::Done { refused })
             }
-            GroupRequest::DeleteOffsets { partitions } => {
-                self.check_no_classic_members(group)?;
-                let command = Command::DeleteOffsets { group: Arc::clone(group), partitions };
+            GroupRequest::DeleteOffsets { topics } => {
+                let command = Command::DeleteOffsets { group: Arc::clone(group), topics };
                 self.change(term, group, command).await?;
                 Ok(GroupAnswer::Done { refused: Vec::new() })
             }

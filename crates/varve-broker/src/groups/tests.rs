@@ -227,8 +227,8 @@ async fn classic_members_share_partitions_until_one_leaves() {
 }
 
 /// Commits an offset of partition 0 for a group, so long ago that the group has expired.
-async fn commit_long_ago(broker: &Broker, shard: &Shard, group: &str) -> Result<(), ApiError> {
-    let partition = broker.topics.known(ORDERS).unwrap().partition(0).unwrap().id().unwrap();
+async fn commit_long_ago(broker: &Broker, shard: &Shard, group: &str, topic: &str) -> Result<(), ApiError> {
+    let partition = broker.topics.known(topic).unwrap().partition(0).unwrap().id().unwrap();
     let offsets =
         vec![NewOffset { partition, offset: Offset::new(7), leader_epoch: -1, metadata: "".into() }];
     let commit =
@@ -249,7 +249,7 @@ async fn cleanup_keeps_the_offsets_of_a_group_that_a_classic_member_is_joining()
     let shard = broker.local_shard(GROUP).unwrap();
     let term = within(shard.serving_term()).await.unwrap();
     for group in [GROUP, "unused"] {
-        within(commit_long_ago(&broker, &shard, group)).await.unwrap();
+        within(commit_long_ago(&broker, &shard, group, ORDERS)).await.unwrap();
     }
     within(shard.clean_up(term)).await;
     assert_eq!(committed(&broker).await, Some(7));
@@ -261,8 +261,9 @@ async fn cleanup_keeps_the_offsets_of_a_group_that_a_classic_member_is_joining()
 async fn new_coordinator_keeps_expired_groups_until_their_members_can_return() {
     let cluster = TestCluster::start(3).await;
     cluster.create_topic(ORDERS, 1).await;
-    let commit =
-        async |broker: Arc<Broker>| commit_long_ago(&broker, &*broker.local_shard(GROUP)?, GROUP).await;
+    let commit = async |broker: Arc<Broker>| {
+        commit_long_ago(&broker, &*broker.local_shard(GROUP)?, GROUP, ORDERS).await
+    };
     cluster.ask_coordinator(GROUP, commit).await;
     cluster.move_group(GROUP).await;
     let (ctx, wait) = (anyone(), Duration::from_secs(30));
@@ -792,4 +793,46 @@ async fn a_subject_has_a_share_of_a_shard_and_health_reports_a_full_one() {
     assert!(is_reported(&health.warnings) && !is_reported(&health.problems), "{health:?}");
     while commit(&anyone()).await.is_ok() {}
     assert!(is_reported(&within(broker.cluster_health(&anyone())).await.problems));
+}
+
+/// Starts a classic group that reads [`ORDERS`], and has old offsets of this topic and of [`EVENTS`].
+async fn start_group_that_has_left_events(cluster: &TestCluster) -> Arc<Broker> {
+    let broker = cluster.coordinator(GROUP).await;
+    for name in [ORDERS, EVENTS] {
+        cluster.create_topic(name, 1).await;
+        within(commit_long_ago(&broker, &broker.local_shard(GROUP).unwrap(), GROUP, name)).await.unwrap();
+    }
+    stabilize(&broker, vec![consumer(dynamic(""), "a")]).await;
+    broker
+}
+
+async fn topics_with_offsets(broker: &Broker) -> Vec<String> {
+    let offsets = within(broker.fetch_offsets(&anyone(), GROUP, &[])).await.unwrap();
+    offsets.iter().map(|(target, _)| target.topic.name.to_string()).collect()
+}
+
+#[tokio::test]
+async fn running_classic_group_can_delete_the_offsets_of_a_topic_that_it_does_not_read() {
+    let cluster = TestCluster::start(1).await;
+    let broker = start_group_that_has_left_events(&cluster).await;
+    let delete = async |name| {
+        let partition = NamedPartition { topic: topic(name), topic_id: String::new(), partition: 0 };
+        within(broker.delete_offsets(&anyone(), GROUP, &[partition])).await
+    };
+    assert_eq!(delete(ORDERS).await.unwrap_err().reason, Reason::GroupNotEmpty);
+    delete(EVENTS).await.unwrap();
+    assert_eq!(topics_with_offsets(&broker).await, [ORDERS]);
+}
+
+#[tokio::test]
+async fn offsets_of_a_topic_that_a_running_group_does_not_read_expire() {
+    let cluster = TestCluster::start(1).await;
+    let broker = start_group_that_has_left_events(&cluster).await;
+    let shard = broker.local_shard(GROUP).unwrap();
+    let term = within(shard.serving_term()).await.unwrap();
+    within(shard.clean_up(term)).await;
+    assert_eq!(topics_with_offsets(&broker).await, [EVENTS, ORDERS], "a member that restarts may read it");
+    shard.sessions().unread_since.values_mut().for_each(|since| *since = Timestamp::new(1));
+    within(shard.clean_up(term)).await;
+    assert_eq!(topics_with_offsets(&broker).await, [ORDERS]);
 }

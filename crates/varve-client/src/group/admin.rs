@@ -57,7 +57,7 @@ impl Client {
         Ok(())
     }
 
-    /// Deletes offsets of partitions that no member of the group owns.
+    /// Deletes offsets of topics that no member of the group reads.
     ///
     /// # Errors
     /// `GROUP_NOT_FOUND`, `GROUP_NOT_EMPTY`, or as for any call.

@@ -226,7 +226,8 @@ fn only_members_change_the_offsets_of_a_group() {
     group.commit(None, 1, 7).unwrap();
     group.join("a");
     assert_eq!(group.commit(None, 1, 0), Err(ConsumerGroupError::NotEmpty { members: 1 }));
-    let delete = Command::DeleteOffsets { group: "g".into(), partitions: vec![PartitionId::new(1)] };
+    let topics = [("t".into(), vec![PartitionId::new(1)])].into();
+    let delete = Command::DeleteOffsets { group: "g".into(), topics };
     assert_eq!(group.apply(&delete), Err(ConsumerGroupError::NotEmpty { members: 1 }));
     let delete_group = Command::DeleteGroup { group: "g".into() };
     assert_eq!(group.apply(&delete_group), Err(ConsumerGroupError::NotEmpty { members: 1 }));

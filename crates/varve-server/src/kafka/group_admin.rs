@@ -174,7 +174,7 @@ async fn try_delete_offset(call: &Call, group: &str, topic: &str, partition_inde
     let partition = NamedPartition { topic, topic_id: String::new(), partition };
     match call.broker().delete_offsets(&call.ctx, group, &[partition]).await {
         Ok(()) => ErrorCode::NONE,
-        // A member owns the partition.
+        // A member reads the topic.
         Err(error) if error.reason == Reason::GroupNotEmpty => ErrorCode::GROUP_SUBSCRIBED_TO_TOPIC,
         Err(error) => call.coordinator_code(&error),
     }

@@ -40,7 +40,7 @@ pub(crate) enum GroupCommand {
     Describe(DescribeArgs),
     /// Set the offsets of a consumer group, to process records again or to skip them. Stop its members first
     Reset(ResetArgs),
-    /// Delete a consumer group with its offsets. Stop its members first
+    /// Delete a consumer group that has no members, or its offsets of a topic that it no longer reads
     Delete(DeleteArgs),
 }
 
@@ -103,6 +103,9 @@ pub(crate) struct DeleteArgs {
     /// Consumer group
     #[arg(add = completion::groups())]
     group: String,
+    /// Delete only the offsets of this topic. Members that read other topics can keep running
+    #[arg(long, value_name = "TOPIC", value_parser = topic_name, add = completion::topics())]
+    topic: Option<TopicName>,
     #[command(flatten)]
     connect: ConnectArgs,
 }
@@ -163,10 +166,38 @@ async fn describe(args: DescribeArgs) -> Result<(), Failure> {
 
 async fn delete(args: DeleteArgs, verbosity: Verbosity) -> Result<(), Failure> {
     let connection = Connection::open(&args.connect).await?;
+    if let Some(topic) = &args.topic {
+        return delete_offsets(&connection, &args.group, topic, verbosity).await;
+    }
     if let Err(error) = connection.client.delete_group(&args.group).await {
         return Err(failure(&connection, "delete", &args.group, &error).await);
     }
     verbosity.status(&format!("deleted consumer group {}", args.group));
+    Ok(())
+}
+
+async fn delete_offsets(
+    connection: &Connection,
+    group: &str,
+    topic: &TopicName,
+    verbosity: Verbosity,
+) -> Result<(), Failure> {
+    let positions = match connection.client.describe_group(group).await {
+        Ok(described) => described.positions,
+        Err(error) => return Err(failure(connection, "describe", group, &error).await),
+    };
+    let of_topic = positions.iter().filter(|position| position.topic == topic.as_str());
+    let partitions: Vec<u32> = of_topic.map(|position| position.partition).collect();
+    if partitions.is_empty() {
+        let message = format!("consumer group {group} has no offsets of topic {topic}");
+        let topics = positions.iter().map(|position| position.topic.as_str());
+        return Err(Failure::new(Exit::NotFound, message).did_you_mean(topic.as_str(), topics));
+    }
+    let partitions = v1::TopicPartitions { topic: topic.to_string(), partitions, topic_id: String::new() };
+    if let Err(error) = connection.client.delete_group_offsets(group, vec![partitions]).await {
+        return Err(failure(connection, "delete offsets of", group, &error).await);
+    }
+    verbosity.status(&format!("deleted the offsets of topic {topic} in consumer group {group}"));
     Ok(())
 }
 
