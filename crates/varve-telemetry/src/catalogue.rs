@@ -179,7 +179,7 @@ metrics! {
 
     // Consumer groups.
     /// Records of a topic that a consumer group has not committed yet, for the groups that are furthest behind.
-    /// Partitions without a committed offset are not counted.
+    /// Partitions without a committed offset count from their start if no member reads the topic, and otherwise not at all.
     GROUP_LAG = Kind::DynamicGauge, "varve.group.lag", "{record}", [CONSUMER_GROUP, TOPIC];
     /// Age of the oldest record of a topic that a consumer group has not committed yet.
     GROUP_LAG_SECONDS = Kind::DynamicGauge, "varve.group.lag.duration", "s", [CONSUMER_GROUP, TOPIC];

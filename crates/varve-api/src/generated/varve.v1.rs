@@ -3996,7 +3996,8 @@ pub struct DescribeGroupResponse {
     /// Members.
     #[prost(message, repeated, tag = "3")]
     pub members: ::prost::alloc::vec::Vec<GroupMember>,
-    /// Partitions with an offset or an owner, sorted by topic and number.
+    /// Partitions with an owner, and all partitions of the topics with an offset,
+    /// sorted by topic and number.
     #[prost(message, repeated, tag = "4")]
     pub positions: ::prost::alloc::vec::Vec<GroupPosition>,
 }
@@ -4047,7 +4048,9 @@ pub struct GroupPosition {
     /// High watermark: the offset that the next record gets.
     #[prost(uint64, optional, tag = "7")]
     pub end_offset: ::core::option::Option<u64>,
-    /// Number of records from the committed offset to the end.
+    /// Number of records from the committed offset to the end. Without a committed
+    /// offset, it counts all records if no member reads the topic, and is absent
+    /// otherwise.
     #[prost(uint64, optional, tag = "8")]
     pub lag_records: ::core::option::Option<u64>,
     /// Time since the first of these records was appended.
@@ -4362,7 +4365,7 @@ pub mod group_service_client {
                 .insert(GrpcMethod::new("varve.v1.GroupService", "DescribeGroup"));
             self.inner.unary(req, path, codec).await
         }
-        /// DeleteOffsets deletes the offsets of partitions that no member owns.
+        /// DeleteOffsets deletes the offsets of topics that no member reads.
         /// Errors: GROUP_NOT_EMPTY.
         pub async fn delete_offsets(
             &mut self,
@@ -4487,7 +4490,7 @@ pub mod group_service_server {
             tonic::Response<super::DescribeGroupResponse>,
             tonic::Status,
         >;
-        /// DeleteOffsets deletes the offsets of partitions that no member owns.
+        /// DeleteOffsets deletes the offsets of topics that no member reads.
         /// Errors: GROUP_NOT_EMPTY.
         async fn delete_offsets(
             &self,

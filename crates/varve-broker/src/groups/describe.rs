@@ -95,7 +95,7 @@ pub struct GroupDescription {
     pub protocol: Arc<str>,
     /// The members.
     pub members: Vec<GroupMember>,
-    /// The partitions with a committed offset or an owner.
+    /// The partitions with an owner, and all partitions of the topics with a committed offset.
     pub positions: Vec<CommittedPosition>,
 }
 
@@ -135,6 +135,9 @@ pub struct CommittedPosition {
     pub committed: Option<Offset>,
     /// When it was committed.
     pub committed_at: Option<Timestamp>,
+    /// The offset from which the lag counts: the committed one, or else 0 if no member reads the topic. `None` if only a
+    /// member knows where it has started.
+    pub lag_from: Option<Offset>,
 }
 
 impl GroupMember {
@@ -189,6 +192,7 @@ impl Broker {
             assigned.chain(group.offsets().keys()).chain(owners.keys()).copied().collect();
         // One lookup for all members: it asks the controller if one of the partitions was deleted.
         let mut targets = self.topic_partitions(ids.into_iter().collect()).await?;
+        add_other_partitions(&mut targets, &group);
         let found: BTreeMap<PartitionId, &TopicPartition> =
             targets.iter().filter_map(|target| Some((target.id()?, target))).collect();
         let mut members: Vec<GroupMember> =
@@ -199,13 +203,16 @@ impl Broker {
         let visible = visible_topics(ctx, subscribed.chain(named).collect()).await;
         targets.retain(|target| visible.contains(target.topic.name.as_str()));
         members.iter_mut().for_each(|member| member.hide_topics(&visible));
+        let read = group.read_topics();
         let position = |target: TopicPartition| {
             let id = target.id()?;
             let committed = group.offsets().get(&id);
+            let start = (!read.contains(target.topic.name.as_str())).then(Offset::default);
             Some(CommittedPosition {
                 owner: owners.get(&id).or_else(|| group.members().owner(id)).cloned(),
                 committed: committed.map(|committed| committed.offset),
                 committed_at: committed.map(|committed| committed.committed_at),
+                lag_from: committed.map(|committed| committed.offset).or(start),
                 target,
             })
         };
@@ -309,6 +316,20 @@ impl Broker {
         shard.serving_term().await?;
         Ok(shard.led_groups())
     }
+}
+
+/// Completes sorted partitions with all others of the topics for which a group has committed an offset.
+fn add_other_partitions(targets: &mut Vec<TopicPartition>, group: &Group) {
+    let has_offset =
+        |target: &TopicPartition| target.id().is_some_and(|id| group.offsets().contains_key(&id));
+    let mut complete = Vec::new();
+    for of_topic in targets.chunk_by(|a, b| a.topic.id == b.topic.id) {
+        match of_topic.last() {
+            Some(last) if of_topic.iter().any(has_offset) => complete.extend(last.topic.partitions()),
+            _ => complete.extend_from_slice(of_topic),
+        }
+    }
+    *targets = complete;
 }
 
 /// A member that uses the protocol of KIP-848. `found` contains the partitions that exist.

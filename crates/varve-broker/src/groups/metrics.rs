@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use tokio::task::yield_now;
 use tokio::time::{MissedTickBehavior, interval};
 use varve_groups::{ClassicState, CommittedOffset, Group, SHARD_BYTES_MAX};
-use varve_types::{Offset, PartitionId, Timestamp};
+use varve_types::{Offset, PartitionId, Timestamp, TopicId};
 
 use super::lag::{PartitionLag, Position, READS_AT_ONCE};
 use super::shard::Shard;
@@ -31,8 +31,18 @@ type AppendTimes = BTreeMap<(PartitionId, Offset), Timestamp>;
 /// A group with its state in the classic protocol.
 pub(super) type LedGroup = (Arc<str>, Group, ClassicState);
 
-/// The partitions with committed offsets, each with the ends of its log.
+/// All partitions of the topics with committed offsets, each with the ends of its log.
 type CommittedPartitions = BTreeMap<PartitionId, (TopicPartition, Position)>;
+
+/// The lag in a topic of a group that has processed none of its records. It is computed once for all groups, so that the
+/// work for a group depends on the number of its offsets, and not on that of the partitions.
+#[derive(Debug, Default)]
+struct Backlog {
+    /// The records of all partitions.
+    records: u64,
+    /// How long the first record of each partition has waited, in milliseconds.
+    waited_ms: BTreeSet<(u64, PartitionId)>,
+}
 
 /// How far a group is behind in a topic.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -76,6 +86,14 @@ struct Latest {
     members: Vec<(String, usize)>,
     lags: Vec<GroupLag>,
     shards: Vec<ShardUsage>,
+}
+
+impl Backlog {
+    /// How long the oldest record has waited in the partitions for which a group has no offset, in milliseconds.
+    fn longest_wait_without_offset(&self, group: &Group) -> u64 {
+        let oldest = self.waited_ms.iter().rfind(|(_, id)| !group.offsets().contains_key(id));
+        oldest.map_or(0, |(waited_ms, _)| *waited_ms)
+    }
 }
 
 impl GroupMetrics {
@@ -140,25 +158,43 @@ impl Broker {
         let partitions = self.committed_partitions(&groups).await;
         self.update_append_times(&groups, &partitions, append_times).await;
         let now = Timestamp::new(self.env.clock.now_unix_ms());
+        let lag_from = |id: PartitionId, ends: &Position, offset: Offset| {
+            let next_appended =
+                ends.next_record(offset).and_then(|next| append_times.get(&(id, next)).copied());
+            let lag = PartitionLag::new(&Position { next_appended, ..*ends }, Some(offset), now);
+            (lag.records.unwrap_or_default(), lag.time_ms.unwrap_or_default())
+        };
+        let mut backlogs = BTreeMap::<&str, Backlog>::new();
+        for (id, (target, ends)) in &partitions {
+            let (records, time_ms) = lag_from(*id, ends, Offset::default());
+            let backlog = backlogs.entry(target.topic.name.as_str()).or_default();
+            backlog.records += records;
+            backlog.waited_ms.insert((time_ms, *id));
+        }
         let (mut members, mut lags) = (BTreeMap::new(), Vec::new());
         for (name, group, _) in &groups {
             members.insert(name.to_string(), group.member_count());
+            let read = group.read_topics();
             let mut topics = BTreeMap::<&str, GroupLag>::new();
             for (id, committed) in group.offsets() {
                 let Some((target, ends)) = partitions.get(id) else { continue };
-                let next = ends.next_record(committed.offset);
-                let next_appended = next.and_then(|next| append_times.get(&(*id, next)).copied());
-                let position = Position { next_appended, ..*ends };
-                let lag = PartitionLag::new(&position, Some(committed.offset), now);
                 let topic = target.topic.name.as_str();
+                // If no member reads the topic, the partitions without an offset count from their start.
+                let backlog = backlogs.get(topic).filter(|_| !read.contains(topic));
                 let total = topics.entry(topic).or_insert_with(|| GroupLag {
                     group: name.to_string(),
                     topic: topic.to_owned(),
-                    ..GroupLag::default()
+                    committed: 0,
+                    records: backlog.map_or(0, |backlog| backlog.records),
+                    time_ms: backlog.map_or(0, |backlog| backlog.longest_wait_without_offset(group)),
                 });
-                total.committed += committed.offset.get();
-                total.records += lag.records.unwrap_or_default();
-                total.time_ms = total.time_ms.max(lag.time_ms.unwrap_or_default());
+                if backlog.is_some() {
+                    total.records -= lag_from(*id, ends, Offset::default()).0;
+                }
+                let (records, time_ms) = lag_from(*id, ends, committed.offset);
+                total.committed = total.committed.saturating_add(committed.offset.get());
+                total.records += records;
+                total.time_ms = total.time_ms.max(time_ms);
             }
             lags.extend(topics.into_values());
             // Other tasks run meanwhile: there may be hundreds of thousands of offsets.
@@ -188,11 +224,15 @@ impl Broker {
         self.groups.led_shards().into_iter().filter_map(usage).collect()
     }
 
-    /// The partitions for which the groups have committed offsets, without those whose leader does not answer.
+    /// The partitions of the topics for which the groups have committed offsets, without those whose leader does not
+    /// answer.
     async fn committed_partitions(&self, groups: &[LedGroup]) -> CommittedPartitions {
         let ids = groups.iter().flat_map(|(_, group, _)| group.offsets().keys().copied());
         let ids: BTreeSet<PartitionId> = ids.collect();
-        let targets = ids.into_iter().filter_map(|id| Some((id, self.topics.partition(id)?)));
+        let committed = ids.into_iter().filter_map(|id| self.topics.partition(id));
+        let topics: BTreeMap<TopicId, _> = committed.map(|target| (target.topic.id, target.topic)).collect();
+        let targets = topics.values().flat_map(|topic| topic.partitions());
+        let targets = targets.filter_map(|target| Some((target.id()?, target)));
         let targets: Vec<(PartitionId, TopicPartition)> = targets.collect();
         let wanted = targets.iter().map(|(_, target)| (target.clone(), None)).collect();
         let ends = self.leader_positions(wanted).await;
@@ -212,7 +252,12 @@ impl Broker {
             Some((*id, ends.next_record(committed.offset)?))
         };
         let offsets = groups.iter().flat_map(|(_, group, _)| group.offsets());
-        let records: BTreeSet<(PartitionId, Offset)> = offsets.filter_map(next_record).collect();
+        let mut records: BTreeSet<(PartitionId, Offset)> = offsets.filter_map(next_record).collect();
+        // For the backlogs.
+        let first_record = |(id, (_, ends)): (&PartitionId, &(TopicPartition, Position))| {
+            Some((*id, ends.next_record(Offset::default())?))
+        };
+        records.extend(partitions.iter().filter_map(first_record));
         append_times.retain(|record, _| records.contains(record));
         let missing = records.into_iter().filter(|record| !append_times.contains_key(record));
         let missing: Vec<(PartitionId, Offset)> = missing.collect();
@@ -238,6 +283,7 @@ mod tests {
     use crate::test_cluster::{TestCluster, anyone, produce, until, within};
 
     const TOPIC: &str = "orders";
+    const HOUR_MS: u64 = 3_600_000;
 
     async fn commit(broker: &Broker, offset: u64) {
         let topic = TopicName::new(TOPIC).unwrap();
@@ -253,7 +299,6 @@ mod tests {
 
     #[tokio::test]
     async fn append_time_of_a_waiting_record_is_read_once() {
-        const HOUR_MS: u64 = 3_600_000;
         let cluster = TestCluster::start(1).await;
         cluster.create_topic(TOPIC, 1).await;
         let broker = cluster.any();
@@ -274,6 +319,30 @@ mod tests {
         commit(broker, 1).await;
         let lags = within(broker.measure_groups(&mut append_times)).await.lags;
         assert_eq!((lags[0].records, lags[0].time_ms), (0, 0));
-        assert!(append_times.is_empty());
+    }
+
+    #[tokio::test]
+    async fn lag_of_a_stopped_group_includes_partitions_without_an_offset() {
+        let cluster = TestCluster::start(1).await;
+        cluster.create_topic(TOPIC, 3).await;
+        let broker = cluster.any();
+        let topic = broker.topics.get(TOPIC).await.unwrap();
+        for partition in [0, 0, 1, 2, 2] {
+            let target = topic.partition(partition).unwrap();
+            within(broker.produce(&anyone(), &target, produce(b"value", Acks::Quorum))).await.unwrap();
+        }
+        commit(broker, 2).await;
+        let mut append_times = AppendTimes::new();
+        within(broker.measure_groups(&mut append_times)).await;
+        append_times.values_mut().for_each(|time| *time = Timestamp::new(time.get() - HOUR_MS as i64));
+        let lags = within(broker.measure_groups(&mut append_times)).await.lags;
+        assert_eq!(lags[0].records, 3);
+        assert!(lags[0].time_ms >= HOUR_MS, "{} ms", lags[0].time_ms);
+
+        let group = within(broker.describe_group(&anyone(), "billing")).await.unwrap().unwrap();
+        let offsets = group.positions.into_iter().map(|position| (position.target, position.lag_from));
+        let lags = within(broker.partition_lags(offsets.collect())).await;
+        let records: Vec<_> = lags.iter().map(|lag| lag.unwrap().records).collect();
+        assert_eq!(records, [Some(0), Some(1), Some(2)]);
     }
 }

@@ -144,6 +144,11 @@ impl Topic {
         Limits { record_bytes_max: self.settings.record_bytes_max, ..Limits::default() }
     }
 
+    /// All its partitions.
+    pub(crate) fn partitions(self: &Arc<Self>) -> impl Iterator<Item = TopicPartition> {
+        (0..self.partition_count()).map(|partition| TopicPartition { topic: Arc::clone(self), partition })
+    }
+
     /// Every partition with its number, its id, and this node's replica.
     pub fn replicas(&self) -> impl Iterator<Item = (u32, PartitionId, &Replica)> {
         let ids = self.definition.partitions.iter().copied();

@@ -144,7 +144,7 @@ impl GroupApi {
             return Err(ApiError::new(Reason::GroupNotFound, message).with(meta::GROUP, &request.group));
         };
         let GroupDescription { assignor, members, positions, .. } = group;
-        let committed = positions.iter().map(|position| (position.target.clone(), position.committed));
+        let committed = positions.iter().map(|position| (position.target.clone(), position.lag_from));
         let lags = self.broker.partition_lags(committed.collect()).await;
         Ok(v1::DescribeGroupResponse {
             state: state(members.len(), group.state.is_settled()).into(),
