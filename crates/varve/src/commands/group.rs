@@ -1,6 +1,7 @@
 //! `varve group`.
 
 use clap::{Args, Subcommand};
+use futures::{StreamExt, stream};
 use serde::Serialize;
 use varve_admin::groups::{GroupLag, UNKNOWN_LAG, format_lag, lag_ms, short_id, state_name};
 use varve_admin::position::{StartPosition, parse_start};
@@ -20,6 +21,9 @@ use crate::output::{Format, Output, Table, any_format, or_dash, table_json_or_js
 use crate::text::{count, human_count, number_from, plural};
 use crate::time::{format_time, now_ms};
 
+/// Groups that `group list` describes at the same time, to find their lags.
+const DESCRIBED_AT_ONCE: usize = 16;
+
 const DESCRIBE_EXAMPLES: &str = "\
 Examples:
   varve group describe billing
@@ -34,7 +38,7 @@ Examples:
 /// Commands for consumer groups.
 #[derive(Debug, Subcommand)]
 pub(crate) enum GroupCommand {
-    /// List all consumer groups
+    /// List all consumer groups, and how far they are behind
     List(ListArgs),
     /// Show the members of a consumer group, its offsets, and how far it is behind
     Describe(DescribeArgs),
@@ -123,17 +127,29 @@ async fn list(args: ListArgs, verbosity: Verbosity) -> Result<(), Failure> {
     let connection = Connection::open(&args.connect).await?;
     let groups = connection.client.list_groups().await;
     let groups = groups.map_err(|error| connection.failure("list consumer groups", &error))?;
-    let rows: Vec<GroupRow> = groups.iter().map(GroupRow::new).collect();
+    let rows = stream::iter(&groups).map(async |group| {
+        if args.output == Format::Raw {
+            return GroupRow::new(group, None);
+        }
+        // The lag is unknown if the group was deleted meanwhile, or its coordinator does not answer.
+        let described = connection.client.describe_group(&group.name).await.ok();
+        GroupRow::new(group, described.and_then(|described| GroupLag::of(&described.positions)))
+    });
+    let rows: Vec<GroupRow> = rows.buffered(DESCRIBED_AT_ONCE).collect().await;
     let mut out = Output::new();
     match args.output {
         Format::Json => out.json(&rows)?,
         Format::Jsonl => rows.iter().try_for_each(|row| out.json_line(row))?,
         Format::Raw => rows.iter().try_for_each(|row| out.line(row.group))?,
         Format::Table => {
-            let mut table = Table::new(&[Text("GROUP"), State("STATE"), Number("MEMBERS")]);
-            rows.iter().for_each(|row| {
-                table.row([row.group.to_owned(), row.state.to_owned(), row.members.to_string()]);
-            });
+            let mut table = Table::new(&[
+                Text("GROUP"),
+                State("STATE"),
+                Number("MEMBERS"),
+                Number("LAG"),
+                Number("LAG TIME"),
+            ]);
+            rows.iter().for_each(|row| table.row(row.cells()));
             table.write(&mut out)?;
         }
     }
@@ -269,11 +285,33 @@ struct GroupRow<'a> {
     group: &'a str,
     state: &'static str,
     members: u32,
+    #[serde(skip)]
+    lag: Option<GroupLag>,
+    /// As in [`GroupDescription`].
+    lag_records: Option<u64>,
+    lag_ms: Option<u64>,
 }
 
 impl<'a> GroupRow<'a> {
-    fn new(group: &'a v1::GroupSummary) -> Self {
-        Self { group: &group.name, state: state_name(group.state()), members: group.members }
+    fn new(group: &'a v1::GroupSummary, lag: Option<GroupLag>) -> Self {
+        Self {
+            group: &group.name,
+            state: state_name(group.state()),
+            members: group.members,
+            lag,
+            lag_records: lag.map(|lag| lag.records),
+            lag_ms: lag.map(|lag| lag.ms),
+        }
+    }
+
+    fn cells(&self) -> [String; 5] {
+        [
+            self.group.to_owned(),
+            self.state.to_owned(),
+            self.members.to_string(),
+            or_dash(self.lag.map(|lag| format!("{}{}", lag.at_least(), human_count(lag.records)))),
+            or_dash(self.lag_ms.map(format_lag)),
+        ]
     }
 }
 

@@ -83,6 +83,18 @@ fn a_group_member_commits_and_leaves_when_its_output_is_closed() {
 }
 
 #[test]
+fn group_list_shows_the_lag_until_the_offsets_are_deleted() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = Server::start(dir.path());
+    server.produce(&["events"], b"a\nb\nc\n");
+    server.run(&["group", "reset", "readers", "--topic", "events", "--to", "1"]).ok();
+    let lag = || server.run(&["group", "list", "-o", "json"]).ok().json()[0]["lag_records"].as_u64();
+    assert_eq!(lag(), Some(2));
+    server.run(&["group", "delete", "readers", "--topic", "events"]).ok();
+    assert_eq!(lag(), Some(0));
+}
+
+#[test]
 fn logs_to_a_closed_pipe_do_not_end_a_command() {
     let dir = tempfile::tempdir().unwrap();
     let server = Server::start(dir.path());
