@@ -40,6 +40,8 @@ struct Session {
     expires: Instant,
     /// Set while the member has to give up partitions.
     revocation: Option<Revocation>,
+    /// Those of its partitions that the member has listed in its last heartbeat with a list.
+    reported: BTreeSet<PartitionId>,
     /// Wakes the member's waiting heartbeat.
     wake: Arc<Notify>,
 }
@@ -65,7 +67,14 @@ impl Session {
     fn new(member: &Member) -> Self {
         let timeout = session_timeout(member);
         let expires = Instant::now() + timeout;
-        Self { heartbeat: None, timeout, expires, revocation: None, wake: Arc::default() }
+        Self {
+            heartbeat: None,
+            timeout,
+            expires,
+            revocation: None,
+            reported: BTreeSet::new(),
+            wake: Arc::default(),
+        }
     }
 
     fn deadline(&self) -> Instant {
@@ -168,6 +177,19 @@ impl Sessions {
             session.revocation = Some(Revocation { epoch: member.epoch, deadline });
         }
         is_newest.then(|| Arc::clone(&session.wake))
+    }
+
+    /// Records the partitions that a member says it owns.
+    pub(super) fn report(&mut self, group: &str, id: &str, member: &Member, owned: &[PartitionId]) {
+        if let Some(session) = self.get_mut(group, id) {
+            let is_its = |id: &PartitionId| member.owned.contains_key(id) || member.revoking.contains_key(id);
+            session.reported = owned.iter().copied().filter(is_its).collect();
+        }
+    }
+
+    /// Whether a partition was in the last list of a member.
+    pub(super) fn has_reported(&self, group: &str, member: &str, partition: PartitionId) -> bool {
+        self.get(group, member).is_some_and(|session| session.reported.contains(&partition))
     }
 
     /// Records that the connection of a member broke, unless it has sent another heartbeat since. The member has its

@@ -590,7 +590,7 @@ impl Shard {
         heartbeat: &Heartbeat,
         until: Instant,
     ) -> Result<MemberState, ApiError> {
-        let Heartbeat { group, member: id, epoch, .. } = heartbeat;
+        let Heartbeat { group, member: id, epoch, owned, .. } = heartbeat;
         let refuse = |error| consumer_group_error(group, error);
         let mut serving = self.serving.subscribe();
         loop {
@@ -611,6 +611,9 @@ impl Shard {
                 return Err(refuse(ConsumerGroupError::UnknownMember { member: id.to_string() }));
             };
             let wake = self.sessions().extend(group, id, member, request, until);
+            if let Some(owned) = owned {
+                self.sessions().report(group, id, member, owned);
+            }
             let awaits_first_partitions = *epoch == 0 && members.needs_assignment();
             let has_changed = member.epoch != *epoch && !awaits_first_partitions;
             match wake {
@@ -630,20 +633,26 @@ impl Shard {
     }
 
     /// Confirms the release of revoked partitions in a heartbeat without a list of partitions, if all their topics were
-    /// deleted.
+    /// deleted, and the last list of the member had none of them.
     ///
     /// Kafka's clients only send the list after their assignment has changed. An answer leaves out the partitions of a
     /// deleted topic, even before they are revoked. The revocation then changes nothing for the client, and it would
     /// never confirm it.
+    ///
+    /// A client whose last list had such a partition still reads it, and will send another list. Until then, it must not
+    /// get the partitions of a new topic with the same name: it would commit its old offsets for them, since most
+    /// clients commit by name.
     fn release_deleted_partitions<'a>(&self, state: &Groups, heartbeat: &'a Heartbeat) -> Cow<'a, Heartbeat> {
         let unconfirmed = match member_of(state, &heartbeat.group, &heartbeat.member) {
             Some((_, member)) if heartbeat.owned.is_none() => &member.revoking,
             _ => return Cow::Borrowed(heartbeat),
         };
         let metadata = self.context.view.state();
-        if unconfirmed.is_empty()
-            || !unconfirmed.keys().all(|partition| metadata.no_longer_exists(*partition))
-        {
+        let is_released = |partition: &PartitionId| {
+            metadata.no_longer_exists(*partition)
+                && !self.sessions().has_reported(&heartbeat.group, &heartbeat.member, *partition)
+        };
+        if unconfirmed.is_empty() || !unconfirmed.keys().all(is_released) {
             return Cow::Borrowed(heartbeat);
         }
         Cow::Owned(Heartbeat { owned: Some(Vec::new()), ..heartbeat.clone() })

@@ -325,7 +325,10 @@ impl Topics {
     }
 
     /// Waits until this node has published everything that was committed when this was called.
-    pub(crate) async fn catch_up(&self) -> Result<(), ApiError> {
+    ///
+    /// # Errors
+    /// If the controller has no leader.
+    pub async fn catch_up(&self) -> Result<(), ApiError> {
         let read = async {
             self.view.metadata.linearize().boxed().await.map_err(|_| no_controller())?;
             self.wait_until_published().await

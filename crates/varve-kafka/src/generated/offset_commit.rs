@@ -54,19 +54,27 @@ impl Wire for OffsetCommitRequest {
 
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct OffsetCommitRequestTopic {
+    /// In versions 2 to 9.
     pub name: String,
+    /// Since version 10.
+    pub topic_id: [u8; 16],
     pub partitions: Vec<OffsetCommitRequestPartition>,
 }
 
 impl Wire for OffsetCommitRequestTopic {
     fn read(from: &mut Decoder) -> Result<Self, DecodeError> {
-        let value = Self { name: from.read()?, partitions: from.read()? };
+        let value = Self {
+            name: from.read_if(from.version <= 9)?,
+            topic_id: from.read_if(from.version >= 10)?,
+            partitions: from.read()?,
+        };
         from.skip_tags()?;
         Ok(value)
     }
 
     fn write(&self, to: &mut Encoder) {
-        to.write(&self.name);
+        to.write_if(to.version <= 9, &self.name);
+        to.write_if(to.version >= 10, &self.topic_id);
         to.write(&self.partitions);
         to.write_no_tags();
     }
@@ -131,19 +139,27 @@ impl Wire for OffsetCommitResponse {
 
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct OffsetCommitResponseTopic {
+    /// In versions 2 to 9.
     pub name: String,
+    /// Since version 10.
+    pub topic_id: [u8; 16],
     pub partitions: Vec<OffsetCommitResponsePartition>,
 }
 
 impl Wire for OffsetCommitResponseTopic {
     fn read(from: &mut Decoder) -> Result<Self, DecodeError> {
-        let value = Self { name: from.read()?, partitions: from.read()? };
+        let value = Self {
+            name: from.read_if(from.version <= 9)?,
+            topic_id: from.read_if(from.version >= 10)?,
+            partitions: from.read()?,
+        };
         from.skip_tags()?;
         Ok(value)
     }
 
     fn write(&self, to: &mut Encoder) {
-        to.write(&self.name);
+        to.write_if(to.version <= 9, &self.name);
+        to.write_if(to.version >= 10, &self.topic_id);
         to.write(&self.partitions);
         to.write_no_tags();
     }

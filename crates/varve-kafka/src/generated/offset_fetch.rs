@@ -39,19 +39,27 @@ impl Wire for OffsetFetchRequest {
 
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct OffsetFetchRequestTopic {
+    /// In versions 1 to 9.
     pub name: String,
+    /// Since version 10.
+    pub topic_id: [u8; 16],
     pub partition_indexes: Vec<i32>,
 }
 
 impl Wire for OffsetFetchRequestTopic {
     fn read(from: &mut Decoder) -> Result<Self, DecodeError> {
-        let value = Self { name: from.read()?, partition_indexes: from.read()? };
+        let value = Self {
+            name: from.read_if(from.version <= 9)?,
+            topic_id: from.read_if(from.version >= 10)?,
+            partition_indexes: from.read()?,
+        };
         from.skip_tags()?;
         Ok(value)
     }
 
     fn write(&self, to: &mut Encoder) {
-        to.write(&self.name);
+        to.write_if(to.version <= 9, &self.name);
+        to.write_if(to.version >= 10, &self.topic_id);
         to.write(&self.partition_indexes);
         to.write_no_tags();
     }
@@ -129,19 +137,27 @@ impl Wire for OffsetFetchResponse {
 
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct OffsetFetchResponseTopic {
+    /// In versions 1 to 9.
     pub name: String,
+    /// Since version 10.
+    pub topic_id: [u8; 16],
     pub partitions: Vec<OffsetFetchResponsePartition>,
 }
 
 impl Wire for OffsetFetchResponseTopic {
     fn read(from: &mut Decoder) -> Result<Self, DecodeError> {
-        let value = Self { name: from.read()?, partitions: from.read()? };
+        let value = Self {
+            name: from.read_if(from.version <= 9)?,
+            topic_id: from.read_if(from.version >= 10)?,
+            partitions: from.read()?,
+        };
         from.skip_tags()?;
         Ok(value)
     }
 
     fn write(&self, to: &mut Encoder) {
-        to.write(&self.name);
+        to.write_if(to.version <= 9, &self.name);
+        to.write_if(to.version >= 10, &self.topic_id);
         to.write(&self.partitions);
         to.write_no_tags();
     }

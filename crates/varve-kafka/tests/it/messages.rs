@@ -16,11 +16,20 @@ pub(crate) struct MessageType {
     pub(crate) api: ApiKey,
     pub(crate) ours: Codec<DecodeError>,
     pub(crate) reference: Codec<String>,
+    /// The newest version that `kafka-protocol` has.
+    reference_version_max: i16,
     /// Encodes the default of the message with its length and header. For a response, the argument is the header of its
     /// request.
     pub(crate) frame: fn(&RequestHeader) -> Bytes,
     /// Encodes only the header, with `kafka-protocol`.
     pub(crate) reference_header: fn(&RequestHeader) -> Bytes,
+}
+
+impl MessageType {
+    /// The versions that both crates have.
+    pub(crate) fn common_versions(&self) -> impl Iterator<Item = i16> {
+        self.api.versions().filter(|version| *version <= self.reference_version_max)
+    }
 }
 
 pub(crate) struct Codec<E> {
@@ -59,6 +68,7 @@ where
         api: R::API,
         ours: ours::<R>(),
         reference: reference::<T>(),
+        reference_version_max: T::VERSIONS.max,
         frame: |header| bytes(Frame::request(header, &R::default())),
         reference_header: |header| {
             let reference = reference::RequestHeader::default()
@@ -74,6 +84,7 @@ where
         api: R::API,
         ours: ours::<R::Response>(),
         reference: reference::<T::Response>(),
+        reference_version_max: <T::Response as kafka_protocol::protocol::Message>::VERSIONS.max,
         frame: |header| {
             bytes(Frame::response(header.correlation_id, header.api_version, &R::Response::default()))
         },

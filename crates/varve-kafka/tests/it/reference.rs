@@ -9,7 +9,7 @@ use crate::messages::messages;
 #[test]
 fn messages_are_those_of_kafka() {
     for message in messages() {
-        for version in message.api.versions() {
+        for version in message.common_versions() {
             let context = format!("{} version {version}", message.name);
             for seed in 0..20 {
                 let bytes = message.sample(version, seed);
@@ -29,7 +29,7 @@ fn messages_are_those_of_kafka() {
 fn messages_can_be_encoded_in_older_versions() {
     for message in messages() {
         let newest = *message.api.versions().end();
-        for version in message.api.versions() {
+        for version in message.common_versions() {
             let context = format!("{} version {version}", message.name);
             for seed in 0..20 {
                 let bytes = message.sample(newest, seed);

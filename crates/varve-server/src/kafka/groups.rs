@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use uuid::Uuid;
+use varve_authz::{Action, Object};
 use varve_broker::groups::{
     ClassicGroupError, CommittedOffset, JoinGroup, JoinedGroup, JoinedMember, MemberIdentity, NamedPartition,
     OFFSET_METADATA_BYTES_MAX, PartitionOffset, Protocol, SyncGroup,
@@ -17,7 +18,7 @@ use varve_kafka::{
     OffsetFetchRequestGroup, OffsetFetchRequestTopic, OffsetFetchResponse, OffsetFetchResponseGroup,
     OffsetFetchResponsePartition, OffsetFetchResponseTopic, SyncGroupRequest, SyncGroupResponse,
 };
-use varve_types::{ApiError, Offset, Reason, TopicName};
+use varve_types::{ApiError, Offset, Reason, TopicId, TopicName};
 
 use super::error::coordinator_code;
 use super::{Call, SeenPartitions, distinct, int32, int64, serve_items, unsigned};
@@ -187,17 +188,58 @@ pub(super) async fn leave_group(call: Call, request: LeaveGroupRequest) -> Leave
     }
 }
 
+/// The first version of OffsetCommit and OffsetFetch that has the ids of topics instead of their names.
+const FIRST_VERSION_WITH_TOPIC_IDS: i16 = 10;
+
+/// A topic in a request about offsets.
+struct RequestedTopic {
+    name: TopicName,
+    /// Empty if the request has only the name.
+    id: String,
+}
+
+impl RequestedTopic {
+    /// Finds the topic by its name or its id, depending on the version of the request.
+    fn find(call: &Call, name: &str, id: [u8; 16]) -> Result<Self, ErrorCode> {
+        if call.version < FIRST_VERSION_WITH_TOPIC_IDS {
+            let name = TopicName::new(name).map_err(|_| ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
+            return Ok(Self { name, id: String::new() });
+        }
+        let topic = call.server.0.topic_ids.find(&call.broker().topics, TopicId::from_bytes(id));
+        let topic = topic.ok_or(ErrorCode::UNKNOWN_TOPIC_ID)?;
+        Ok(Self { name: topic.name.clone(), id: topic.id.to_string() })
+    }
+
+    fn partition(&self, index: i32) -> Option<NamedPartition> {
+        Some(NamedPartition {
+            topic: self.name.clone(),
+            topic_id: self.id.clone(),
+            partition: unsigned(index)?,
+        })
+    }
+}
+
+/// Gets the newest metadata if a request has the id of a topic that this node does not know: the topic may be new.
+async fn learn_topics(call: &Call, ids: Vec<[u8; 16]>) {
+    let is_unknown = |id: &[u8; 16]| RequestedTopic::find(call, "", *id).is_err();
+    if call.version >= FIRST_VERSION_WITH_TOPIC_IDS && ids.iter().any(is_unknown) {
+        // Without the metadata, the answer is `UNKNOWN_TOPIC_ID`, after which clients try again.
+        drop(call.broker().topics.catch_up().await);
+    }
+}
+
 pub(super) async fn commit_offsets(call: Call, request: OffsetCommitRequest) -> OffsetCommitResponse {
-    // By topic, and then by partition: a copy of the name for each partition could take gigabytes.
-    let mut errors = BTreeMap::<String, BTreeMap<i32, ErrorCode>>::new();
+    learn_topics(&call, request.topics.iter().map(|topic| topic.topic_id).collect()).await;
+    let find = |topic: &OffsetCommitRequestTopic| RequestedTopic::find(&call, &topic.name, topic.topic_id);
+    let topics: Vec<Result<RequestedTopic, ErrorCode>> = request.topics.iter().map(find).collect();
+    let mut errors = BTreeMap::<(TopicName, i32), ErrorCode>::new();
     let mut offsets = Vec::new();
-    for OffsetCommitRequestTopic { name, partitions } in &request.topics {
-        let errors = errors.entry(name.clone()).or_default();
-        let topic = TopicName::new(name).ok();
-        for partition in partitions {
-            match partition_offset(topic.clone(), partition) {
+    for (topic, requested) in topics.iter().zip(&request.topics) {
+        let Ok(topic) = topic else { continue };
+        for partition in &requested.partitions {
+            match partition_offset(topic, partition) {
                 Ok(offset) => offsets.push(offset),
-                Err(code) => drop(errors.insert(partition.partition_index, code)),
+                Err(code) => drop(errors.insert((topic.name.clone(), partition.partition_index), code)),
             }
         }
     }
@@ -221,32 +263,36 @@ pub(super) async fn commit_offsets(call: Call, request: OffsetCommitRequest) -> 
                     ErrorCode::STALE_MEMBER_EPOCH if has_current_epoch() => ErrorCode::FENCED_MEMBER_EPOCH,
                     code => code,
                 };
-                errors.entry(topic.to_string()).or_default().insert(int32(partition), code);
+                errors.insert((topic, int32(partition)), code);
             }
             None
         }
         Ok(Err(refused)) => Some(ErrorCode(refused.kafka_code())),
         Err(error) => Some(commit_code(&call, &error)),
     };
-    let topic = |OffsetCommitRequestTopic { name, partitions }: OffsetCommitRequestTopic| {
-        let errors = errors.get(&name);
+    let topic = |(topic, requested): (&Result<RequestedTopic, ErrorCode>, OffsetCommitRequestTopic)| {
+        let OffsetCommitRequestTopic { name, topic_id, partitions } = requested;
         let partition = |partition: OffsetCommitRequestPartition| {
             let partition_index = partition.partition_index;
-            let error = errors.and_then(|errors| errors.get(&partition_index)).copied();
+            let error = match topic {
+                Ok(topic) => errors.get(&(topic.name.clone(), partition_index)).copied(),
+                Err(code) => Some(*code),
+            };
             OffsetCommitResponsePartition {
                 partition_index,
                 error_code: for_all.or(error).unwrap_or_default(),
             }
         };
         let partitions = partitions.into_iter().map(partition).collect();
-        OffsetCommitResponseTopic { name, partitions }
+        OffsetCommitResponseTopic { name, topic_id, partitions }
     };
-    OffsetCommitResponse { topics: request.topics.into_iter().map(topic).collect(), ..Default::default() }
+    let topics = topics.iter().zip(request.topics).map(topic).collect();
+    OffsetCommitResponse { topics, ..Default::default() }
 }
 
-/// An offset to commit. `topic` is `None` if no topic can have the name.
+/// An offset to commit.
 fn partition_offset(
-    topic: Option<TopicName>,
+    topic: &RequestedTopic,
     partition: &OffsetCommitRequestPartition,
 ) -> Result<PartitionOffset, ErrorCode> {
     let metadata = partition.committed_metadata.clone().unwrap_or_default();
@@ -254,11 +300,7 @@ fn partition_offset(
         return Err(ErrorCode::OFFSET_METADATA_TOO_LARGE);
     }
     Ok(PartitionOffset {
-        target: NamedPartition {
-            topic: topic.ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?,
-            topic_id: String::new(),
-            partition: unsigned(partition.partition_index).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?,
-        },
+        target: topic.partition(partition.partition_index).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?,
         // A negative offset stands for none, as in Kafka: the next consumer begins as it is configured. kafkajs commits
         // one when its offset is out of range, and tools that copy a group do for partitions without an offset.
         offset: unsigned(partition.committed_offset).map_or(Offset::MAX, Offset::new),
@@ -302,60 +344,115 @@ async fn fetch_group_offsets(
     group: &str,
     mut wanted: Option<Vec<OffsetFetchRequestTopic>>,
 ) -> (Vec<OffsetFetchResponseTopic>, ErrorCode) {
-    let (mut partitions, mut seen) = (Vec::new(), SeenPartitions::default());
-    for OffsetFetchRequestTopic { name, partition_indexes } in wanted.iter_mut().flatten() {
-        seen.retain_new(name.clone(), partition_indexes, |partition| *partition);
-        // A topic that cannot exist has no offsets.
-        let Ok(topic) = TopicName::new(name) else { continue };
-        let indexes = partition_indexes.iter().filter_map(|partition| unsigned(*partition));
-        partitions.extend(indexes.map(|partition| NamedPartition {
-            topic: topic.clone(),
-            topic_id: String::new(),
-            partition,
-        }));
+    let mut seen = SeenPartitions::default();
+    for OffsetFetchRequestTopic { name, topic_id, partition_indexes } in wanted.iter_mut().flatten() {
+        seen.retain_new((name.clone(), *topic_id), partition_indexes, |partition| *partition);
     }
-    // Without partitions, the broker would return all offsets.
-    if wanted.is_some() && partitions.is_empty() {
-        return (without_offsets(wanted.unwrap_or_default(), ErrorCode::NONE), ErrorCode::NONE);
-    }
-    let found = match call.broker().fetch_offsets(&call.ctx, group, &partitions).await {
-        Ok(found) => found,
+    let found = match &wanted {
+        Some(wanted) => offsets_of_topics(call, group, wanted).await,
+        None => all_offsets(call, group).await,
+    };
+    match found {
+        Ok(topics) => (topics, ErrorCode::NONE),
         Err(error) => {
             let code = call.coordinator_code(&error);
             // Clients expect this code only for partitions.
             let for_all = if code == ErrorCode::TOPIC_AUTHORIZATION_FAILED { ErrorCode::NONE } else { code };
             // Version 1 has no error for the whole request.
-            return (without_offsets(wanted.unwrap_or_default(), code), for_all);
+            let topic = |topic| fetched_topic(topic, |index| no_offset(index, code));
+            (wanted.iter().flatten().map(topic).collect(), for_all)
         }
-    };
-    let mut offsets = BTreeMap::<String, BTreeMap<i32, CommittedOffset>>::new();
-    for (TopicPartition { topic, partition }, offset) in found {
-        offsets.entry(topic.name.to_string()).or_default().insert(int32(partition), offset);
     }
-    let topics = wanted.unwrap_or_else(|| {
-        let topic = |(name, offsets): (&String, &BTreeMap<i32, CommittedOffset>)| OffsetFetchRequestTopic {
-            name: name.clone(),
-            partition_indexes: offsets.keys().copied().collect(),
-        };
-        offsets.iter().map(topic).collect()
-    });
-    let topic = |OffsetFetchRequestTopic { name, partition_indexes }: OffsetFetchRequestTopic| {
-        let of_topic = offsets.get(&name);
-        let partition = |partition_index: i32| {
-            let committed = of_topic.and_then(|offsets| offsets.get(&partition_index));
-            let Some(committed) = committed else { return no_offset(partition_index, ErrorCode::NONE) };
-            OffsetFetchResponsePartition {
-                partition_index,
-                committed_offset: int64(committed.offset.get()),
-                committed_leader_epoch: committed.leader_epoch,
-                metadata: Some(committed.metadata.as_deref().unwrap_or_default().to_owned()),
-                ..Default::default()
-            }
-        };
-        let partitions = partition_indexes.into_iter().map(partition).collect();
-        OffsetFetchResponseTopic { name, partitions }
+}
+
+async fn all_offsets(call: &Call, group: &str) -> Result<Vec<OffsetFetchResponseTopic>, ApiError> {
+    let found = call.broker().fetch_offsets(&call.ctx, group, &[]).await?;
+    let topic = |offsets: &[(TopicPartition, CommittedOffset)]| {
+        let topic = &offsets.first()?.0.topic;
+        let partitions =
+            offsets.iter().map(|(target, offset)| fetched_offset(int32(target.partition), offset));
+        Some(OffsetFetchResponseTopic {
+            name: topic.name.to_string(),
+            topic_id: topic.id.into_bytes(),
+            partitions: partitions.collect(),
+        })
     };
-    (topics.into_iter().map(topic).collect(), ErrorCode::NONE)
+    Ok(found.chunk_by(|(a, _), (b, _)| a.topic.id == b.topic.id).filter_map(topic).collect())
+}
+
+/// A topic that the caller may not describe, or whose id is unknown, has an error of its own.
+async fn offsets_of_topics(
+    call: &Call,
+    group: &str,
+    wanted: &[OffsetFetchRequestTopic],
+) -> Result<Vec<OffsetFetchResponseTopic>, ApiError> {
+    call.ctx.authorize_object(Action::Describe, Object::Group(group)).await?;
+    learn_topics(call, wanted.iter().map(|topic| topic.topic_id).collect()).await;
+    let mut topics = Vec::new();
+    let mut partitions = Vec::new();
+    for requested in wanted {
+        let topic = describable_topic(call, requested).await;
+        if let Ok(topic) = &topic {
+            partitions.extend(requested.partition_indexes.iter().filter_map(|index| topic.partition(*index)));
+        }
+        topics.push(topic);
+    }
+    let mut offsets = BTreeMap::new();
+    // Without partitions, the broker would return all offsets.
+    if !partitions.is_empty() {
+        for (target, offset) in call.broker().fetch_offsets(&call.ctx, group, &partitions).await? {
+            offsets.insert((target.topic.name.clone(), int32(target.partition)), offset);
+        }
+    }
+    let topic = |(requested, topic): (_, Result<RequestedTopic, ErrorCode>)| {
+        fetched_topic(requested, |index| match &topic {
+            Ok(topic) => match offsets.get(&(topic.name.clone(), index)) {
+                Some(offset) => fetched_offset(index, offset),
+                None => no_offset(index, ErrorCode::NONE),
+            },
+            Err(code) => no_offset(index, *code),
+        })
+    };
+    Ok(wanted.iter().zip(topics).map(topic).collect())
+}
+
+/// Finds a topic whose offsets the caller may read. Otherwise, returns the code for its partitions.
+async fn describable_topic(
+    call: &Call,
+    requested: &OffsetFetchRequestTopic,
+) -> Result<RequestedTopic, ErrorCode> {
+    let topic = match RequestedTopic::find(call, &requested.name, requested.topic_id) {
+        // A topic that cannot exist has no offsets, which is no error.
+        Err(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION) => return Err(ErrorCode::NONE),
+        found => found?,
+    };
+    // This limits the decisions of the policy for one request, since its partitions are limited.
+    if !requested.partition_indexes.is_empty() {
+        let allowed = call.ctx.authorize(Action::Describe, topic.name.as_str()).await;
+        allowed.map_err(|error| call.coordinator_code(&error))?;
+    }
+    Ok(topic)
+}
+
+fn fetched_topic(
+    requested: &OffsetFetchRequestTopic,
+    partition: impl Fn(i32) -> OffsetFetchResponsePartition,
+) -> OffsetFetchResponseTopic {
+    OffsetFetchResponseTopic {
+        name: requested.name.clone(),
+        topic_id: requested.topic_id,
+        partitions: requested.partition_indexes.iter().copied().map(partition).collect(),
+    }
+}
+
+fn fetched_offset(partition_index: i32, committed: &CommittedOffset) -> OffsetFetchResponsePartition {
+    OffsetFetchResponsePartition {
+        partition_index,
+        committed_offset: int64(committed.offset.get()),
+        committed_leader_epoch: committed.leader_epoch,
+        metadata: Some(committed.metadata.as_deref().unwrap_or_default().to_owned()),
+        ..Default::default()
+    }
 }
 
 /// The response for a partition without an offset: after an error, or because nothing was committed. The latter is no
@@ -369,12 +466,4 @@ fn no_offset(partition_index: i32, error_code: ErrorCode) -> OffsetFetchResponse
         metadata,
         error_code,
     }
-}
-
-fn without_offsets(topics: Vec<OffsetFetchRequestTopic>, code: ErrorCode) -> Vec<OffsetFetchResponseTopic> {
-    let topic = |OffsetFetchRequestTopic { name, partition_indexes }| {
-        let partitions = partition_indexes.into_iter().map(|index| no_offset(index, code)).collect();
-        OffsetFetchResponseTopic { name, partitions }
-    };
-    topics.into_iter().map(topic).collect()
 }

@@ -72,7 +72,10 @@ impl KafkaClient {
 
     /// Sends a request in the newest version, and returns the response.
     async fn ask<R: Request>(&mut self, request: R) -> R::Response {
-        let version = *R::API.versions().end();
+        self.ask_in(*R::API.versions().end(), request).await
+    }
+
+    async fn ask_in<R: Request>(&mut self, version: i16, request: R) -> R::Response {
         self.send(version, &request).await;
         self.receive::<R>(version).await
     }
@@ -119,6 +122,9 @@ fn batch(values: &[&str]) -> BatchBuilder {
 
 /// Version 12 names topics, which keeps the tests short.
 const BY_NAME: i16 = 12;
+
+/// The last version of OffsetCommit and OffsetFetch that has the names of topics.
+const OFFSETS_BY_NAME: i16 = 9;
 
 const GROUP: &str = "billing";
 
@@ -287,7 +293,11 @@ async fn requests_with_too_many_names_are_answered_in_part() {
     client.send(BY_NAME, &request).await;
     assert_eq!(client.receive::<FetchRequest>(BY_NAME).await.responses[0].partitions.len(), ANSWERED);
     let partition_indexes = (0..=ANSWERED as i32).collect();
-    let topics = Some(vec![OffsetFetchRequestTopic { name: TOPIC.to_owned(), partition_indexes }]);
+    let topics = Some(vec![OffsetFetchRequestTopic {
+        name: TOPIC.to_owned(),
+        partition_indexes,
+        ..Default::default()
+    }]);
     client.send(7, &OffsetFetchRequest { group_id: GROUP.to_owned(), topics, ..Default::default() }).await;
     assert_eq!(client.receive::<OffsetFetchRequest>(7).await.topics[0].partitions.len(), ANSWERED);
 }
@@ -324,8 +334,9 @@ async fn refused_changes_are_counted_as_errors() {
     };
     assert_eq!(client.ask(member).await.error_code, ErrorCode::NONE);
     let partitions = vec![OffsetCommitRequestPartition::default()];
-    let topics = vec![OffsetCommitRequestTopic { name: TOPIC.to_owned(), partitions }];
-    let committed = client.ask(OffsetCommitRequest { group_id, topics, ..Default::default() }).await;
+    let topics = vec![OffsetCommitRequestTopic { name: TOPIC.to_owned(), partitions, ..Default::default() }];
+    let committed =
+        client.ask_in(OFFSETS_BY_NAME, OffsetCommitRequest { group_id, topics, ..Default::default() }).await;
     assert_eq!(committed.topics[0].partitions[0].error_code, ErrorCode::UNKNOWN_MEMBER_ID);
 
     let metrics = read_metrics();

@@ -7,17 +7,19 @@ use varve_api::v1::group_service_client::GroupServiceClient;
 use varve_controller::GROUP_SHARDS;
 use varve_kafka::{
     ApiKey, ApiVersionsRequest, ConsumerGroupDescribeRequest, ConsumerGroupHeartbeatRequest,
-    ConsumerGroupTopic, DescribeGroupsRequest, ErrorCode, FindCoordinatorRequest, HeartbeatRequest,
-    JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponse, LeaveGroupMember, LeaveGroupRequest,
-    ListGroupsRequest, OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
-    OffsetDeleteRequest, OffsetDeleteRequestPartition, OffsetDeleteRequestTopic, OffsetFetchRequest,
-    OffsetFetchRequestGroup, OffsetFetchRequestTopic, SyncGroupRequest, SyncGroupRequestAssignment,
+    ConsumerGroupTopic, DeleteTopicState, DeleteTopicsRequest, DescribeGroupsRequest, ErrorCode,
+    FindCoordinatorRequest, HeartbeatRequest, JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponse,
+    LeaveGroupMember, LeaveGroupRequest, ListGroupsRequest, OffsetCommitRequest,
+    OffsetCommitRequestPartition, OffsetCommitRequestTopic, OffsetCommitResponse, OffsetDeleteRequest,
+    OffsetDeleteRequestPartition, OffsetDeleteRequestTopic, OffsetFetchRequest, OffsetFetchRequestGroup,
+    OffsetFetchRequestTopic, SyncGroupRequest, SyncGroupRequestAssignment,
 };
 use varve_server::REQUEST_BYTES_MAX;
 use varve_types::{Reason, partition_of_key};
 
 use super::{
-    GROUP, KafkaClient, append, create_topic, find_coordinator, reserved_bytes, start, start_with_metrics,
+    GROUP, KafkaClient, OFFSETS_BY_NAME, append, create_topic, find_coordinator, reserved_bytes, start,
+    start_with_metrics,
 };
 use crate::support::{TOPIC, TestNode, config, connect, refused, segments, within};
 use crate::test_cluster::{TestCluster, until};
@@ -115,21 +117,29 @@ async fn member_of_a_classic_group_joins_commits_and_leaves() {
             group_id: GROUP.to_owned(),
             generation_id_or_member_epoch: generation,
             member_id: joined.member_id.clone(),
-            topics: vec![OffsetCommitRequestTopic { name: TOPIC.to_owned(), partitions: vec![partition] }],
+            topics: vec![OffsetCommitRequestTopic {
+                name: TOPIC.to_owned(),
+                partitions: vec![partition],
+                ..Default::default()
+            }],
             ..Default::default()
         }
     };
-    let refused = client.ask(commit(joined.generation_id - 1, 1)).await;
+    let refused = client.ask_in(OFFSETS_BY_NAME, commit(joined.generation_id - 1, 1)).await;
     assert_eq!(refused.topics[0].partitions[0].error_code, ErrorCode::ILLEGAL_GENERATION);
 
     let request = OffsetFetchRequest {
         group_id: GROUP.to_owned(),
-        topics: Some(vec![OffsetFetchRequestTopic { name: TOPIC.to_owned(), partition_indexes: vec![0, 7] }]),
+        topics: Some(vec![OffsetFetchRequestTopic {
+            name: TOPIC.to_owned(),
+            partition_indexes: vec![0, 7],
+            ..Default::default()
+        }]),
         ..Default::default()
     };
     // As in Kafka, a negative offset stands for none: the next consumer begins as it is configured.
     for (committed_offset, stored) in [(0, 0), (-1, -1), (0, 0), (-2, -1), (1, 1)] {
-        let committed = client.ask(commit(joined.generation_id, committed_offset)).await;
+        let committed = client.ask_in(OFFSETS_BY_NAME, commit(joined.generation_id, committed_offset)).await;
         assert_eq!(committed.topics[0].partitions[0].error_code, ErrorCode::NONE);
         client.send(7, &request).await;
         let offsets = client.receive::<OffsetFetchRequest>(7).await;
@@ -287,6 +297,7 @@ async fn commit_for_a_partition_of_another_member_is_not_repeated() {
         let topic = OffsetCommitRequestTopic {
             name: TOPIC.to_owned(),
             partitions: vec![OffsetCommitRequestPartition::default()],
+            ..Default::default()
         };
         let commit = OffsetCommitRequest {
             group_id: GROUP.to_owned(),
@@ -295,8 +306,74 @@ async fn commit_for_a_partition_of_another_member_is_not_repeated() {
             topics: vec![topic],
             ..Default::default()
         };
-        assert_eq!(client.ask(commit).await.topics[0].partitions[0].error_code, expected);
+        assert_eq!(client.ask_in(OFFSETS_BY_NAME, commit).await.topics[0].partitions[0].error_code, expected);
     }
+}
+
+/// The application is still busy with records of the old topic, while the client sends heartbeats.
+#[tokio::test]
+async fn offset_of_a_deleted_topic_is_not_stored_for_a_new_one_with_its_name() {
+    let (_node, mut client) = start().await;
+    create_topic(&mut client, 1, &[]).await;
+    find_coordinator(&mut client).await;
+    let (epoch, old) = until_owned(&mut client, "member", 0, 1).await;
+    let heartbeat = |member_epoch, topic_partitions| ConsumerGroupHeartbeatRequest {
+        group_id: GROUP.to_owned(),
+        member_id: "member".to_owned(),
+        member_epoch,
+        topic_partitions,
+        ..Default::default()
+    };
+    let commit = |epoch, topic_id| {
+        let partitions = vec![OffsetCommitRequestPartition { committed_offset: 7, ..Default::default() }];
+        OffsetCommitRequest {
+            group_id: GROUP.to_owned(),
+            generation_id_or_member_epoch: epoch,
+            member_id: "member".to_owned(),
+            topics: vec![OffsetCommitRequestTopic { name: TOPIC.to_owned(), topic_id, partitions }],
+            ..Default::default()
+        }
+    };
+    let code = |committed: OffsetCommitResponse| committed.topics[0].partitions[0].error_code;
+    client.ask(heartbeat(epoch, Some(old.clone()))).await;
+    let topics = vec![DeleteTopicState { name: Some(TOPIC.to_owned()), ..Default::default() }];
+    client.ask(DeleteTopicsRequest { topics, ..Default::default() }).await;
+    create_topic(&mut client, 1, &[]).await;
+
+    let revoked = until(async || {
+        let next = client.ask(heartbeat(epoch, None)).await.member_epoch;
+        (next > epoch, next)
+    })
+    .await;
+    let waiting = client.ask(heartbeat(revoked, None)).await;
+    assert_eq!(waiting.member_epoch, revoked, "the member has not released the old partition yet");
+    let by_name = client.ask_in(OFFSETS_BY_NAME, commit(revoked, [0; 16])).await;
+    assert_eq!(code(by_name), ErrorCode::FENCED_MEMBER_EPOCH);
+
+    let released = client.ask(heartbeat(revoked, Some(Vec::new()))).await;
+    let (epoch, new) = until_owned(&mut client, "member", released.member_epoch, 1).await;
+    assert_eq!(code(client.ask(commit(epoch, old[0].topic_id)).await), ErrorCode::UNKNOWN_TOPIC_ID);
+    assert_eq!(code(client.ask(commit(epoch, new[0].topic_id)).await), ErrorCode::NONE);
+
+    let topic = |topic: &ConsumerGroupTopic| OffsetFetchRequestTopic {
+        topic_id: topic.topic_id,
+        partition_indexes: vec![0],
+        ..Default::default()
+    };
+    let mut fetch = async |topics| {
+        let group = OffsetFetchRequestGroup { group_id: GROUP.to_owned(), topics, ..Default::default() };
+        let mut fetched = client.ask(OffsetFetchRequest { groups: vec![group], ..Default::default() }).await;
+        let topics = fetched.groups.remove(0).topics.into_iter();
+        topics
+            .map(|topic| {
+                (topic.topic_id, topic.partitions[0].committed_offset, topic.partitions[0].error_code)
+            })
+            .collect::<Vec<_>>()
+    };
+    let stored = (new[0].topic_id, 7, ErrorCode::NONE);
+    let unknown = (old[0].topic_id, -1, ErrorCode::UNKNOWN_TOPIC_ID);
+    assert_eq!(fetch(Some(vec![topic(&old[0]), topic(&new[0])])).await, [unknown, stored]);
+    assert_eq!(fetch(None).await, [stored]);
 }
 
 /// If the name was copied for each partition, the answer would take gigabytes of memory.
@@ -309,12 +386,16 @@ async fn long_topic_name_does_not_delay_the_answer_for_many_partitions() {
     let topic = |name: String, partitions: std::ops::Range<i32>| {
         let partition =
             |partition_index| OffsetCommitRequestPartition { partition_index, ..Default::default() };
-        OffsetCommitRequestTopic { name, partitions: partitions.map(partition).collect() }
+        OffsetCommitRequestTopic {
+            name,
+            partitions: partitions.map(partition).collect(),
+            ..Default::default()
+        }
     };
     let long_name = "x".repeat(i16::MAX as usize);
     let topics = vec![topic(TOPIC.to_owned(), 0..1), topic(long_name, 0..PARTITIONS)];
     let request = OffsetCommitRequest { group_id: GROUP.to_owned(), topics, ..Default::default() };
-    let committed = client.ask(request).await.topics;
+    let committed = client.ask_in(OFFSETS_BY_NAME, request).await.topics;
     assert_eq!(committed[0].partitions[0].error_code, ErrorCode::NONE);
     assert_eq!(committed[1].partitions.len(), PARTITIONS as usize);
     let unknown = ErrorCode::UNKNOWN_TOPIC_OR_PARTITION;
