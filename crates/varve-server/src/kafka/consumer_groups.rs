@@ -85,10 +85,8 @@ async fn member_heartbeat(
         "" => super::groups::new_uuid(call).to_string(),
         id => id.to_owned(),
     };
-    let names = |topics: Vec<String>| {
-        let names = topics.iter().map(|topic| TopicName::new(topic).map_err(ApiError::from));
-        names.collect::<Result<Vec<_>, _>>()
-    };
+    // As in Kafka, an impossible name is a topic that never exists. An error would end the consumer.
+    let names = |topics: Vec<String>| topics.iter().filter_map(|topic| TopicName::new(topic).ok()).collect();
     let assignor = match request.server_assignor.as_deref() {
         None | Some("") => None,
         Some(name) => Some(name.parse().map_err(|_| {
@@ -120,7 +118,7 @@ async fn member_heartbeat(
         member: member.clone(),
         instance: request.instance_id,
         epoch: unsigned(request.member_epoch).unwrap_or_default(),
-        topics: request.subscribed_topic_names.map(names).transpose()?,
+        topics: request.subscribed_topic_names.map(names),
         pattern: request.subscribed_topic_regex,
         assignor: assignor.or_else(|| stored.and_then(|stored| stored.assignor)),
         session_timeout: SESSION_TIMEOUT,

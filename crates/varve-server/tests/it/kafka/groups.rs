@@ -260,6 +260,23 @@ async fn consumer_keeps_the_assignor_that_it_does_not_repeat() {
     assert_eq!(client.ask(request).await.groups[0].assignor_name, "range");
 }
 
+#[tokio::test]
+async fn impossible_topic_name_does_not_end_a_consumer() {
+    let (_node, mut client) = start().await;
+    create_topic(&mut client, 1, &[]).await;
+    find_coordinator(&mut client).await;
+    let join = ConsumerGroupHeartbeatRequest {
+        group_id: GROUP.to_owned(),
+        member_id: "member".to_owned(),
+        subscribed_topic_names: Some(vec!["no such topic!".to_owned(), TOPIC.to_owned()]),
+        topic_partitions: Some(Vec::new()),
+        ..Default::default()
+    };
+    assert_eq!(client.ask(join).await.error_code, ErrorCode::NONE);
+    let request = ConsumerGroupDescribeRequest { group_ids: vec![GROUP.to_owned()], ..Default::default() };
+    assert_eq!(client.ask(request).await.groups[0].members[0].subscribed_topic_names, [TOPIC]);
+}
+
 /// A new coordinator may not know a new topic yet.
 #[tokio::test]
 async fn partition_of_an_unknown_topic_does_not_count_as_released() {
