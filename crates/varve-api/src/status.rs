@@ -107,6 +107,7 @@ pub const fn code(reason: Reason) -> Code {
         Reason::Unauthenticated | Reason::TlsFailed => Code::Unauthenticated,
         Reason::RecordTooLarge
         | Reason::BatchTooLarge
+        | Reason::KeyMissing
         | Reason::InvalidBatch
         | Reason::InvalidRequest
         | Reason::InvalidTopicName => Code::InvalidArgument,

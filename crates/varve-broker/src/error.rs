@@ -241,6 +241,7 @@ pub fn batch_error(error: &BatchError) -> ApiError {
         BatchError::OverLimit { field: _, found, limit } => {
             too_large(Reason::BatchTooLarge, message, found, limit)
         }
+        BatchError::KeyMissing => ApiError::new(Reason::KeyMissing, message),
         _ => ApiError::new(Reason::InvalidBatch, message),
     }
 }
@@ -254,6 +255,7 @@ pub fn push_error(error: PushError, batch_bytes: usize, batch_bytes_max: usize) 
             too_large(Reason::RecordTooLarge, message, found as u64, limit as u64)
         }
         PushError::TooManyHeaders { .. } => invalid("records.headers", message),
+        PushError::KeyMissing => ApiError::new(Reason::KeyMissing, message),
         PushError::Full => {
             let message =
                 format!("the records come to more than the {batch_bytes_max} bytes of a batch: send fewer");

@@ -17,6 +17,14 @@ pub enum CleanupPolicy {
     CompactDelete,
 }
 
+impl CleanupPolicy {
+    /// Whether newer records replace older ones with the same key. Each record then needs a key.
+    #[must_use]
+    pub fn compacts(self) -> bool {
+        matches!(self, Self::Compact | Self::CompactDelete)
+    }
+}
+
 /// The settings of a topic. Absent ones use the server's default.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TopicSettings {

@@ -44,6 +44,7 @@ const BATCH_LIMITS: Limits = Limits {
     decompressed_bytes_max: 1024 * 1024,
     ratio_max: 1_000,
     ratio_exempt_bytes: 64 * 1024,
+    requires_key: false,
 };
 
 /// Maximum bytes of a policy. Each rule takes some microseconds, so larger inputs would be slow.

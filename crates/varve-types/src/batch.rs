@@ -264,7 +264,7 @@ impl Batch {
         let mut max_timestamp = Timestamp::new(i64::MIN);
         for record in RecordIter::new(encoded, self.record_base(), self.record_count()) {
             let record = record?;
-            check_record_size(&record, limits)?;
+            check_record(&record, limits)?;
             max_timestamp = max_timestamp.max(record.timestamp);
         }
         Ok(max_timestamp)
@@ -326,10 +326,13 @@ fn check_producer(header: &RawHeader) -> Result<(), BatchError> {
     check_field("base sequence", sequence.into(), "0 or more, as it has a producer id", sequence >= 0)
 }
 
-pub(crate) fn check_record_size(record: &RecordRef<'_>, limits: &Limits) -> Result<(), BatchError> {
+pub(crate) fn check_record(record: &RecordRef<'_>, limits: &Limits) -> Result<(), BatchError> {
     let (size, size_max) = (record.size_bytes(), limits.record_bytes_max);
     if size > size_max {
         return Err(over_limit("record size in bytes", size as u64, size_max as u64));
+    }
+    if limits.requires_key && record.key.is_none() {
+        return Err(BatchError::KeyMissing);
     }
     Ok(())
 }

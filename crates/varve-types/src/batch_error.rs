@@ -84,6 +84,9 @@ pub enum BatchError {
         /// The problem.
         fault: RecordFault,
     },
+    /// A record has no key, although [`Limits::requires_key`](crate::Limits::requires_key) is set.
+    #[error("batch has a record without a key: each record of a compacted topic needs one")]
+    KeyMissing,
     /// Bytes follow the last record.
     #[error("batch has {found} bytes after its last record: there must be none")]
     Trailing {

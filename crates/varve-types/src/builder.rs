@@ -76,6 +76,9 @@ impl BatchBuilder {
         if headers.len() > RECORD_HEADERS_MAX {
             return Err(PushError::TooManyHeaders { found: headers.len() });
         }
+        if self.limits.requires_key && key.is_none() {
+            return Err(PushError::KeyMissing);
+        }
         let timestamp = timestamp.get();
         let base_timestamp = if self.count == 0 { timestamp } else { self.base_timestamp };
         let delta = timestamp.checked_sub(base_timestamp).ok_or(PushError::Timestamp)?;
@@ -230,6 +233,9 @@ pub enum PushError {
         /// The number of headers.
         found: usize,
     },
+    /// The record has no key, although [`Limits::requires_key`] is set.
+    #[error("record has no key: each record of a compacted topic needs one")]
+    KeyMissing,
     /// The batch is full: build it, and add the record to the next one.
     #[error("batch is full: build it, then push the record again")]
     Full,

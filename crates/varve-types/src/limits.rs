@@ -66,6 +66,8 @@ pub struct Limits {
     pub ratio_max: usize,
     /// Up to this decompressed size, `ratio_max` does not apply. [`RATIO_EXEMPT_BYTES`] by default.
     pub ratio_exempt_bytes: usize,
+    /// Whether each record needs a key, as in a compacted topic. An empty key is a key. Not by default.
+    pub requires_key: bool,
 }
 
 impl Limits {
@@ -85,6 +87,7 @@ impl Default for Limits {
             decompressed_bytes_max: DECOMPRESSED_BYTES_MAX,
             ratio_max: RATIO_MAX,
             ratio_exempt_bytes: RATIO_EXEMPT_BYTES,
+            requires_key: false,
         }
     }
 }

@@ -96,6 +96,8 @@ reasons! {
     RecordTooLarge = "RECORD_TOO_LARGE", Never, happened: false, [SIZE_BYTES, SIZE_BYTES_MAX];
     /// A batch, or the message that contains it, is larger than the receiver accepts.
     BatchTooLarge = "BATCH_TOO_LARGE", Never, happened: false, [SIZE_BYTES, SIZE_BYTES_MAX];
+    /// A record for a compacted topic has no key.
+    KeyMissing = "KEY_MISSING", Never, happened: false, [];
     /// An encoded batch is corrupt or malformed.
     InvalidBatch = "INVALID_BATCH", Never, happened: false, [];
     /// A field of the request is missing or invalid.

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::batch::check_record_size;
+use crate::batch::check_record;
 use crate::header::{NO_EPOCH, RawHeader, write_checksum};
 use crate::{Batch, BatchBuilder, BatchError, HeaderRef, Limits, RecordFault, Timestamp};
 
@@ -55,7 +55,7 @@ impl Batch {
         }
         for record in &self.records(limits)?.ignoring_offset_deltas() {
             let record = record?;
-            check_record_size(&record, limits)?;
+            check_record(&record, limits)?;
             let headers: Vec<HeaderRef<'_>> = record.headers.iter().collect();
             if builder.push(record.timestamp, record.key, record.value, &headers).is_err() {
                 return Ok(None);

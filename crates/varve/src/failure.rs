@@ -191,6 +191,7 @@ fn api_hint(error: &ApiError) -> Option<String> {
         Reason::PartitionNotFound => "`varve topic alter TOPIC --partitions N` adds partitions",
         Reason::RecordTooLarge => "`varve topic alter TOPIC --record-bytes-max SIZE` raises the limit",
         Reason::BatchTooLarge => "send smaller batches: see --batch-bytes of `varve produce`",
+        Reason::KeyMissing => "give each record a key: see `varve produce --help`",
         Reason::InvalidBatch => "the records were damaged on the way; run the command again",
         Reason::NodeNotFound => "`varve cluster members` lists the servers",
         Reason::GroupNotFound => "`varve group list` lists the consumer groups",

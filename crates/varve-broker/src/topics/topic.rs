@@ -141,7 +141,11 @@ impl Topic {
     /// The limits on the batches that clients send.
     #[must_use]
     pub fn limits(&self) -> Limits {
-        Limits { record_bytes_max: self.settings.record_bytes_max, ..Limits::default() }
+        Limits {
+            record_bytes_max: self.settings.record_bytes_max,
+            requires_key: self.settings.cleanup_policy.compacts(),
+            ..Limits::default()
+        }
     }
 
     /// All its partitions.

@@ -58,7 +58,7 @@ fn code_of_reason(reason: Reason) -> ErrorCode {
         Reason::PermissionDenied => ErrorCode::TOPIC_AUTHORIZATION_FAILED,
         Reason::Unauthenticated => ErrorCode::SASL_AUTHENTICATION_FAILED,
         Reason::RecordTooLarge | Reason::BatchTooLarge => ErrorCode::MESSAGE_TOO_LARGE,
-        Reason::InvalidBatch => ErrorCode::INVALID_RECORD,
+        Reason::KeyMissing | Reason::InvalidBatch => ErrorCode::INVALID_RECORD,
         Reason::InvalidRequest | Reason::ExpectedOffsetMismatch => ErrorCode::INVALID_REQUEST,
         Reason::InvalidTopicName => ErrorCode::INVALID_TOPIC_EXCEPTION,
         Reason::TopicNotFound | Reason::PartitionNotFound => ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,

@@ -106,6 +106,25 @@ async fn batch_too_large() {
 }
 
 #[tokio::test]
+async fn key_missing() {
+    let mut node = TestNode::start().await;
+    node.log.produce(values(&["before"])).await.unwrap();
+    for policy in [v1::CleanupPolicy::Compact, v1::CleanupPolicy::CompactDelete] {
+        let settings = Some(v1::TopicSettings { cleanup_policy: Some(policy.into()), ..Default::default() });
+        let alter = v1::AlterTopicRequest { name: TOPIC.to_owned(), settings, ..Default::default() };
+        node.cluster.alter_topic(alter).await.unwrap();
+        let mut own = BatchBuilder::new(Compression::None);
+        own.push(Timestamp::new(1), None, Some(b"no key"), &[]).unwrap();
+        refused(node.log.produce(encoded(&own.build().unwrap())).await, Reason::KeyMissing);
+        let mut request = values(&["key", "no key"]);
+        request.records[0].key = Some("a".into());
+        refused(node.log.produce(request.clone()).await, Reason::KeyMissing);
+        request.records.pop();
+        node.log.produce(request).await.unwrap();
+    }
+}
+
+#[tokio::test]
 async fn invalid_batch() {
     let mut node = TestNode::start().await;
     let good = batch(&[b"v"], Compression::None).into_bytes();

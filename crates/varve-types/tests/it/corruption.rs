@@ -16,6 +16,7 @@ const LIMITS: Limits = Limits {
     decompressed_bytes_max: 1 << 20,
     ratio_max: 100,
     ratio_exempt_bytes: 1 << 16,
+    requires_key: false,
 };
 
 /// A compressed batch of 30 sample records.

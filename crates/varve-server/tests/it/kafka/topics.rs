@@ -10,8 +10,9 @@ use varve_kafka::{
     IncrementalAlterConfigsRequest, IncrementalAlterConfigsResource, IncrementalAlterableConfig,
     MetadataRequest, MetadataRequestTopic,
 };
+use varve_types::{BatchBuilder, Compression, Timestamp};
 
-use super::{KafkaClient, append, create_topic, start};
+use super::{KafkaClient, append, append_bytes, create_topic, start};
 use crate::support::{TOPIC, TestNode};
 use crate::test_cluster::{TestCluster, until};
 
@@ -100,7 +101,12 @@ async fn topics_are_managed_with_the_names_of_kafka() {
         assert_eq!(client.ask(request).await.results[0].error_code, expected);
     }
 
-    append(&mut client, &["a", "b", "c"]).await.unwrap();
+    assert_eq!(append(&mut client, &["no key"]).await, Err(ErrorCode::INVALID_RECORD));
+    let mut batch = BatchBuilder::new(Compression::None);
+    for key in ["a", "b", ""] {
+        batch.push(Timestamp::new(1), Some(key.as_bytes()), None, &[]).unwrap();
+    }
+    assert_eq!(append_bytes(&mut client, batch.build().unwrap().into_bytes()).await, Ok(0));
     let delete_before = |offset| {
         let partitions = vec![DeleteRecordsPartition { partition_index: 0, offset }];
         let topics = vec![DeleteRecordsTopic { name: TOPIC.to_owned(), partitions }];
