@@ -58,6 +58,8 @@ pub struct Broker {
     pub follower_lags: FollowerLags,
     /// The consumer groups that this node coordinates, for metrics.
     pub group_metrics: GroupMetrics,
+    /// A consumer group is deleted after this time without members and commits.
+    pub group_retention: Duration,
     pub(crate) groups: Coordinator,
     pub(crate) group_patterns: PatternCache,
     pub(crate) peers: Peers,
@@ -161,6 +163,7 @@ impl Broker {
                 streams,
                 follower_lags,
                 group_metrics,
+                group_retention: config.group_retention,
                 groups,
                 group_patterns: PatternCache::default(),
                 peers,

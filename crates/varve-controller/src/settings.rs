@@ -43,8 +43,8 @@ pub struct TopicSettings {
     /// What happens to old records.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cleanup_policy: Option<CleanupPolicy>,
-    /// Settings of Kafka that have no effect here, by name, and the text of `cleanup.policy` if it differs from the one
-    /// that `cleanup_policy` would give. Kafka's tools expect to read what they have written.
+    /// Settings of Kafka that have no effect here, by name, and the text of the other ones if it differs from the one
+    /// that their field would give. Kafka's tools expect to read what they have written.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub without_effect: BTreeMap<String, String>,
 }

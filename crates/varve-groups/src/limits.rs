@@ -51,7 +51,7 @@ pub(crate) const CLASSIC_MEMORY_BYTES_MAX: usize = 64 * 1024 * 1024;
 pub(crate) const PROTOCOLS_MAX: usize = 32;
 
 /// Shortest and longest session timeout in Kafka's classic protocol, in milliseconds. As in Kafka.
-pub(crate) const CLASSIC_SESSION_TIMEOUT_MS: std::ops::RangeInclusive<u32> = 6_000..=1_800_000;
+pub const CLASSIC_SESSION_TIMEOUT_MS: std::ops::RangeInclusive<u32> = 6_000..=1_800_000;
 
 /// How long a new member of a classic group may take to come back after its connection broke. It has no partitions to
 /// lose. All other members have their whole session timeout.

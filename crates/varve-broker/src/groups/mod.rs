@@ -25,9 +25,9 @@ pub use lag::PartitionLag;
 pub use metrics::{GroupLag, GroupMetrics, ShardUsage};
 pub use request::{GroupSummary, LeaveOptions};
 pub use varve_groups::{
-    Assignor, CONSUMER_PROTOCOL_TYPE, ClassicGroupError, ClassicState, CommittedOffset, CommittingMember,
-    JoinGroup, JoinedGroup, JoinedMember, MemberIdentity, OFFSET_METADATA_BYTES_MAX, Protocol, SyncGroup,
-    SyncedGroup, encode_assignment, encode_subscription,
+    Assignor, CLASSIC_SESSION_TIMEOUT_MS, CONSUMER_PROTOCOL_TYPE, ClassicGroupError, ClassicState,
+    CommittedOffset, CommittingMember, JoinGroup, JoinedGroup, JoinedMember, MemberIdentity,
+    OFFSET_METADATA_BYTES_MAX, Protocol, SyncGroup, SyncedGroup, encode_assignment, encode_subscription,
 };
 
 pub(crate) use coordinator::Coordinator;

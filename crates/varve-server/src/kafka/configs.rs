@@ -1,10 +1,12 @@
-//! Settings of topics and servers, under Kafka's names.
+//! Settings of topics, servers and consumer groups, under Kafka's names.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use varve_authz::{Action, Object};
+use varve_broker::Broker;
+use varve_broker::groups::{CLASSIC_SESSION_TIMEOUT_MS, OFFSET_METADATA_BYTES_MAX};
 use varve_broker::topics::{TopicChange, TopicDefaults};
-use varve_controller::{CleanupPolicy, SettingsChange, TopicSettings};
+use varve_controller::{CleanupPolicy, GROUP_SHARDS, SettingsChange, TopicSettings};
 use varve_kafka::{
     AlterConfigsRequest, AlterConfigsResource, AlterConfigsResourceResponse, AlterConfigsResponse,
     AlterableConfig, CreatableTopicConfigs, DescribeAclsRequest, DescribeAclsResponse,
@@ -12,19 +14,21 @@ use varve_kafka::{
     DescribeConfigsResult, DescribeConfigsSynonym, ErrorCode, IncrementalAlterConfigsRequest,
     IncrementalAlterConfigsResource, IncrementalAlterConfigsResponse, IncrementalAlterableConfig,
 };
-use varve_storage::{SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN};
-use varve_types::RECORD_BYTES_SETTING_MAX;
+use varve_storage::{PartitionConfig, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN};
+use varve_types::{RECORD_BYTES_MAX, RECORD_BYTES_SETTING_MAX};
 
+use super::consumer_groups::{HEARTBEAT_INTERVAL, SESSION_TIMEOUT};
 use super::error::KafkaError;
-use super::{Call, distinct, serve_items};
-use crate::limits::KAFKA_PRODUCE_BYTES_MAX;
+use super::{Call, LOG_DIR, distinct, int64, serve_items};
+use crate::limits::{KAFKA_FETCH_ANSWER_BYTES_MAX, KAFKA_IDLE_MAX, KAFKA_PRODUCE_BYTES_MAX};
 
 /// The types of resources with settings, under Kafka's names.
 const TOPIC: i8 = 2;
 const BROKER: i8 = 4;
 const BROKER_LOGGER: i8 = 8;
+const GROUP: i8 = 32;
 
-/// The sources of a value, under Kafka's names. The last one stands for the defaults of Kafka.
+/// The sources of a value, under Kafka's names.
 const DYNAMIC_TOPIC_CONFIG: i8 = 1;
 const STATIC_BROKER_CONFIG: i8 = 4;
 const DEFAULT_CONFIG: i8 = 5;
@@ -97,6 +101,15 @@ const FIXED: [(&str, Kind, &str); 3] = [
     ("unclean.leader.election.enable", Kind::Boolean, "false"),
 ];
 
+/// The settings that [`TopicSettings`] has fields for, with the names of the server's defaults for them.
+const WITH_EFFECT: [(&str, Kind, &str); 5] = [
+    (CLEANUP_POLICY, Kind::List, "log.cleanup.policy"),
+    (MAX_MESSAGE_BYTES, Kind::Number, "message.max.bytes"),
+    (RETENTION_BYTES, Kind::Number, "log.retention.bytes"),
+    (RETENTION_MS, Kind::Number, "log.retention.ms"),
+    (SEGMENT_BYTES, Kind::Number, "log.segment.bytes"),
+];
+
 /// A setting as clients see it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Entry {
@@ -106,39 +119,74 @@ struct Entry {
     source: i8,
 }
 
+impl Entry {
+    /// A setting with its default, which tools do not show unless they are asked to.
+    fn default(name: &'static str, kind: Kind, value: impl ToString) -> Self {
+        Self { name, value: value.to_string(), kind, source: DEFAULT_CONFIG }
+    }
+
+    /// A setting from the configuration of the server.
+    fn configured(name: &'static str, kind: Kind, value: impl ToString) -> Self {
+        Self { name, value: value.to_string(), kind, source: STATIC_BROKER_CONFIG }
+    }
+}
+
 /// Adds a setting to a change. Without a value, the default applies again.
+///
+/// Tools such as Terraform compare what they read with what they have written, and change the topic again if it differs.
+/// The topic therefore keeps the text of each value, unless one of its fields gives the same text.
 pub(super) fn set(
     change: &mut SettingsChange,
     name: &str,
     value: Option<&str>,
     replication_factor: u32,
 ) -> Result<(), KafkaError> {
-    let invalid =
-        |expected: String| KafkaError::new(ErrorCode::INVALID_CONFIG, format!("{name} must be {expected}"));
-    let number = |text: &str| text.trim().parse::<i64>().map_err(|_| invalid("a whole number".to_owned()));
+    let find = |table: &'static [(&str, Kind, &str)]| table.iter().find(|(known, ..)| *known == name);
+    if find(&WITH_EFFECT).is_some() {
+        set_field(change, name, value)?;
+    } else if name == MIN_INSYNC_REPLICAS {
+        let max = majority(replication_factor);
+        if !value.is_none_or(|value| value.trim().parse().is_ok_and(|count| (1..=max).contains(&count))) {
+            return Err(invalid_value(name, &format!("1 to {max}")));
+        }
+    } else if let Some((.., only)) = find(&FIXED) {
+        if !value.is_none_or(|value| value.eq_ignore_ascii_case(only)) {
+            return Err(invalid_value(name, &format!("{only} in Varve")));
+        }
+    } else if let Some((_, kind, _)) = find(&WITHOUT_EFFECT) {
+        if let Some(value) = value {
+            check_kind(*kind, value).map_err(|expected| invalid_value(name, expected))?;
+        }
+    } else if value.is_some() {
+        return Err(KafkaError::new(ErrorCode::INVALID_CONFIG, format!("{name} is not a setting of topics")));
+    } else {
+        // MirrorMaker restores the defaults of all settings that its source has, also of newer ones.
+        return Ok(());
+    }
+    let text = value.filter(|value| value_in_force(name, value).as_deref() != Some(value));
+    change.without_effect.insert(name.to_owned(), text.map(str::to_owned));
+    Ok(())
+}
+
+fn invalid_value(name: &str, expected: &str) -> KafkaError {
+    KafkaError::new(ErrorCode::INVALID_CONFIG, format!("{name} must be {expected}"))
+}
+
+/// Changes the field of a setting, if it has one.
+fn set_field(change: &mut SettingsChange, name: &str, value: Option<&str>) -> Result<(), KafkaError> {
+    let number = |text: &str| text.trim().parse::<i64>().map_err(|_| invalid_value(name, "a whole number"));
     // In Kafka, -1 keeps everything, and 0 keeps nothing. In Varve, 0 keeps everything, and 1 is the smallest limit.
     let retention = |text| number(text).map(|limit| u64::try_from(limit).map_or(0, |limit| limit.max(1)));
-    let within = |text, min: u64, max: u64| {
-        let number = u64::try_from(number(text)?).ok().filter(|number| (min..=max).contains(number));
-        number.ok_or_else(|| invalid(format!("{min} to {max}")))
-    };
-    // Topics that are copied from Kafka may have greater sizes than Varve allows. The response of `DescribeConfigs`
-    // shows those that apply.
+    // Topics that are copied from Kafka may have other sizes than Varve allows.
     let size = |text, min, max| {
-        let bytes = u64::try_from(number(text)?).map_err(|_| invalid("at least 0".to_owned()))?;
+        let bytes = u64::try_from(number(text)?).map_err(|_| invalid_value(name, "at least 0"))?;
         Ok::<u64, KafkaError>(bytes.clamp(min, max))
     };
     match name {
         CLEANUP_POLICY => {
-            let expected = "delete, compact, or both with a comma";
-            let policy = match value {
-                Some(value) => Some(parse_cleanup_policy(value).ok_or_else(|| invalid(expected.to_owned()))?),
-                None => None,
-            };
-            change.cleanup_policy = Some(policy);
-            // The order of a list has no effect, but tools compare the text with the one that they have written.
-            let text = value.filter(|value| policy.map(cleanup_policy_name) != Some(*value));
-            change.without_effect.insert(name.to_owned(), text.map(str::to_owned));
+            let invalid = || invalid_value(name, "delete, compact, or both with a comma");
+            let policy = value.map(|value| parse_cleanup_policy(value).ok_or_else(invalid));
+            change.cleanup_policy = Some(policy.transpose()?);
         }
         RETENTION_BYTES => change.retention_bytes = Some(value.map(retention).transpose()?),
         RETENTION_MS => change.retention_ms = Some(value.map(retention).transpose()?),
@@ -150,30 +198,38 @@ pub(super) fn set(
             let bytes = value.map(|value| size(value, 1, RECORD_BYTES_SETTING_MAX as u64));
             change.record_bytes_max = Some(bytes.transpose()?);
         }
-        MIN_INSYNC_REPLICAS => {
-            value.map(|value| within(value, 1, majority(replication_factor).into())).transpose()?;
-            change.without_effect.insert(name.to_owned(), value.map(str::to_owned));
-        }
-        _ => {
-            if let Some((.., only)) = FIXED.iter().find(|(fixed, ..)| *fixed == name) {
-                let is_same = value.is_none_or(|value| value.eq_ignore_ascii_case(only));
-                return if is_same { Ok(()) } else { Err(invalid(format!("{only} in Varve"))) };
-            }
-            let Some((_, kind, _)) = WITHOUT_EFFECT.iter().find(|(known, ..)| *known == name) else {
-                // MirrorMaker restores the defaults of all settings that its source has, also of newer ones.
-                if value.is_none() {
-                    return Ok(());
-                }
-                let message = format!("{name} is not a setting of topics");
-                return Err(KafkaError::new(ErrorCode::INVALID_CONFIG, message));
-            };
-            if let Some(value) = value {
-                check_kind(*kind, value).map_err(|expected| invalid(expected.to_owned()))?;
-            }
-            change.without_effect.insert(name.to_owned(), value.map(str::to_owned));
-        }
+        _ => {}
     }
     Ok(())
+}
+
+/// The field of a setting as Kafka's text; `None` if it has no field, or the field has no value.
+fn field_text(settings: &TopicSettings, name: &str) -> Option<String> {
+    let retention = |limit: u64| if limit == 0 { -1 } else { int64(limit) }.to_string();
+    match name {
+        CLEANUP_POLICY => settings.cleanup_policy.map(|policy| cleanup_policy_name(policy).to_owned()),
+        RETENTION_BYTES => settings.retention_bytes.map(retention),
+        RETENTION_MS => settings.retention_ms.map(retention),
+        SEGMENT_BYTES => settings.segment_bytes.map(|bytes| bytes.to_string()),
+        MAX_MESSAGE_BYTES => settings.record_bytes_max.map(|bytes| bytes.to_string()),
+        _ => None,
+    }
+}
+
+/// What [`field_text`] returns after a client has written this value.
+fn value_in_force(name: &str, written: &str) -> Option<String> {
+    let mut change = SettingsChange::default();
+    set_field(&mut change, name, Some(written)).ok()?;
+    let mut settings = TopicSettings::default();
+    settings.change(&change);
+    field_text(&settings, name)
+}
+
+/// The topic's own value of a setting as it was written, unless it was changed without Kafka's protocol since.
+fn own_value(own: &TopicSettings, name: &str) -> Option<String> {
+    let in_force = field_text(own, name);
+    let written = own.without_effect.get(name).filter(|written| value_in_force(name, written) == in_force);
+    written.cloned().or(in_force)
 }
 
 fn check_kind(kind: Kind, value: &str) -> Result<(), &'static str> {
@@ -209,93 +265,96 @@ fn cleanup_policy_name(policy: CleanupPolicy) -> &'static str {
     }
 }
 
-/// The cleanup policy of a topic as it was written, unless it was changed without Kafka's protocol since.
-fn cleanup_policy_text(own: &TopicSettings) -> Option<String> {
-    let policy = own.cleanup_policy?;
-    let written = own.without_effect.get(CLEANUP_POLICY);
-    let written = written.filter(|text| parse_cleanup_policy(text) == Some(policy));
-    Some(written.cloned().unwrap_or_else(|| cleanup_policy_name(policy).to_owned()))
+/// The server's value for a setting in [`WITH_EFFECT`]. It counts as configured if it is not Varve's default, as in Kafka.
+fn server_default(name: &'static str, kind: Kind, defaults: &TopicDefaults) -> Entry {
+    let text = |retention_bytes: Option<u64>, retention_ms: Option<u64>, segment_bytes, record_bytes_max| {
+        let settings = TopicSettings {
+            retention_bytes: retention_bytes.or(Some(0)),
+            retention_ms: retention_ms.or(Some(0)),
+            segment_bytes: Some(segment_bytes),
+            record_bytes_max: Some(record_bytes_max as u64),
+            cleanup_policy: Some(CleanupPolicy::default()),
+            without_effect: BTreeMap::new(),
+        };
+        field_text(&settings, name).unwrap_or_default()
+    };
+    let TopicDefaults { retention_bytes, retention_ms, segment_bytes, record_bytes_max, .. } = *defaults;
+    let value = text(retention_bytes, retention_ms, segment_bytes, record_bytes_max);
+    if value == text(None, None, PartitionConfig::default().segment_bytes, RECORD_BYTES_MAX) {
+        Entry::default(name, kind, value)
+    } else {
+        Entry::configured(name, kind, value)
+    }
 }
 
 /// All settings of a topic, by name. `own` are those that the topic has itself.
 fn entries(own: &TopicSettings, replication_factor: u32, defaults: &TopicDefaults) -> Vec<Entry> {
-    let limit = |limit: u64| if limit == 0 { "-1".to_owned() } else { limit.to_string() };
-    let entry = |name, kind, own: Option<String>, default: String| Entry {
-        name,
-        source: if own.is_some() { DYNAMIC_TOPIC_CONFIG } else { STATIC_BROKER_CONFIG },
-        value: own.unwrap_or(default),
-        kind,
-    };
-    let mut entries = vec![
-        entry(CLEANUP_POLICY, Kind::List, cleanup_policy_text(own), "delete".to_owned()),
-        entry(
-            RETENTION_BYTES,
-            Kind::Number,
-            own.retention_bytes.map(limit),
-            limit(defaults.retention_bytes.unwrap_or(0)),
-        ),
-        entry(
-            RETENTION_MS,
-            Kind::Number,
-            own.retention_ms.map(limit),
-            limit(defaults.retention_ms.unwrap_or(0)),
-        ),
-        entry(
-            SEGMENT_BYTES,
-            Kind::Number,
-            own.segment_bytes.map(|bytes| bytes.to_string()),
-            defaults.segment_bytes.to_string(),
-        ),
-        entry(
-            MAX_MESSAGE_BYTES,
-            Kind::Number,
-            own.record_bytes_max.map(|bytes| bytes.to_string()),
-            defaults.record_bytes_max.to_string(),
-        ),
-        entry(
-            MIN_INSYNC_REPLICAS,
-            Kind::Number,
-            own.without_effect.get(MIN_INSYNC_REPLICAS).cloned(),
-            majority(replication_factor).to_string(),
-        ),
-    ];
-    for (name, kind, default) in WITHOUT_EFFECT {
-        let (value, source) = match own.without_effect.get(name) {
-            Some(value) => (value.clone(), DYNAMIC_TOPIC_CONFIG),
-            None => (default.to_owned(), DEFAULT_CONFIG),
-        };
-        entries.push(Entry { name, value, kind, source });
-    }
-    for (name, kind, value) in FIXED {
-        entries.push(Entry { name, value: value.to_owned(), kind, source: DEFAULT_CONFIG });
+    let mut entries = vec![Entry::default(MIN_INSYNC_REPLICAS, Kind::Number, majority(replication_factor))];
+    entries.extend(WITH_EFFECT.map(|(name, kind, _)| server_default(name, kind, defaults)));
+    let others = WITHOUT_EFFECT.into_iter().chain(FIXED);
+    entries.extend(others.map(|(name, kind, default)| Entry::default(name, kind, default)));
+    for entry in &mut entries {
+        if let Some(value) = own_value(own, entry.name) {
+            entry.value = value;
+            entry.source = DYNAMIC_TOPIC_CONFIG;
+        }
     }
     entries.sort_by_key(|entry| entry.name);
     entries
 }
 
-/// The settings of this server that Kafka's tools ask for. They are in its configuration, and cannot be changed this
-/// way.
-fn server_entries(call: &Call) -> Vec<Entry> {
-    let (broker, defaults) = (call.broker(), call.broker().topics.defaults());
-    let limit = |limit: Option<u64>| {
-        limit.filter(|limit| *limit > 0).map_or("-1".to_owned(), |limit| limit.to_string())
-    };
-    let entry = |name, kind, value: String| Entry { name, value, kind, source: STATIC_BROKER_CONFIG };
-    vec![
-        entry("auto.create.topics.enable", Kind::Boolean, defaults.auto_create.to_string()),
-        entry("broker.id", Kind::Number, broker.view.this().to_string()),
-        entry("default.replication.factor", Kind::Number, defaults.replication_factor.to_string()),
-        entry("delete.topic.enable", Kind::Boolean, "true".to_owned()),
+/// Kafka's settings of a server that have a counterpart in Varve, by name. Clients cannot change them.
+fn server_entries(broker: &Broker) -> Vec<Entry> {
+    use Kind::{Boolean, List, Number, Text};
+    let defaults = broker.topics.defaults();
+    let this = broker.view.this();
+    let mut entries = vec![
+        Entry::configured("auto.create.topics.enable", Boolean, defaults.auto_create),
+        Entry::configured("broker.id", Number, this),
+        Entry::configured("default.replication.factor", Number, defaults.replication_factor),
+        Entry::configured("node.id", Number, this),
+        Entry::configured("num.partitions", Number, defaults.partitions),
+        Entry::configured("offsets.retention.minutes", Number, broker.group_retention.as_secs() / 60),
+        Entry::default("auto.leader.rebalance.enable", Boolean, true),
+        Entry::default("compression.type", Text, "producer"),
+        Entry::default("connections.max.idle.ms", Number, KAFKA_IDLE_MAX.as_millis()),
+        Entry::default("delete.topic.enable", Boolean, true),
+        Entry::default("fetch.max.bytes", Number, KAFKA_FETCH_ANSWER_BYTES_MAX),
+        Entry::default("group.consumer.heartbeat.interval.ms", Number, HEARTBEAT_INTERVAL.as_millis()),
+        Entry::default("group.consumer.session.timeout.ms", Number, SESSION_TIMEOUT.as_millis()),
+        Entry::default("group.coordinator.rebalance.protocols", List, "classic,consumer"),
+        Entry::default("group.max.session.timeout.ms", Number, CLASSIC_SESSION_TIMEOUT_MS.end()),
+        Entry::default("group.min.session.timeout.ms", Number, CLASSIC_SESSION_TIMEOUT_MS.start()),
         // Tools take the version of the server from this setting.
-        entry("inter.broker.protocol.version", Kind::Text, "4.0-IV3".to_owned()),
-        entry("log.cleanup.policy", Kind::List, "delete".to_owned()),
-        entry("log.retention.bytes", Kind::Number, limit(defaults.retention_bytes)),
-        entry("log.retention.ms", Kind::Number, limit(defaults.retention_ms)),
-        entry("log.segment.bytes", Kind::Number, defaults.segment_bytes.to_string()),
-        entry("message.max.bytes", Kind::Number, defaults.record_bytes_max.to_string()),
-        entry("min.insync.replicas", Kind::Number, majority(defaults.replication_factor).to_string()),
-        entry("num.partitions", Kind::Number, defaults.partitions.to_string()),
-        entry("socket.request.max.bytes", Kind::Number, KAFKA_PRODUCE_BYTES_MAX.to_string()),
+        Entry::default("inter.broker.protocol.version", Text, "4.0-IV3"),
+        Entry::default("log.cleaner.enable", Boolean, false),
+        Entry::default("log.dirs", List, LOG_DIR),
+        Entry::default("log.message.timestamp.type", Text, "CreateTime"),
+        Entry::default(MIN_INSYNC_REPLICAS, Number, majority(defaults.replication_factor)),
+        Entry::default("offset.metadata.max.bytes", Number, OFFSET_METADATA_BYTES_MAX),
+        Entry::default("offsets.topic.num.partitions", Number, GROUP_SHARDS),
+        Entry::default("process.roles", List, "broker,controller"),
+        Entry::default("socket.request.max.bytes", Number, KAFKA_PRODUCE_BYTES_MAX),
+        Entry::default("unclean.leader.election.enable", Boolean, false),
+    ];
+    for (name, kind, server_name) in WITH_EFFECT {
+        entries.push(Entry { name: server_name, ..server_default(name, kind, defaults) });
+    }
+    if let Some(server) = broker.servers.current().servers.iter().find(|server| server.id == this) {
+        entries.push(match server.rack.as_str() {
+            "" => Entry::default("broker.rack", Text, ""),
+            rack => Entry::configured("broker.rack", Text, rack),
+        });
+    }
+    entries.sort_by_key(|entry| entry.name);
+    entries
+}
+
+/// The settings of each consumer group. They apply to `group.protocol=consumer`, and clients cannot change them.
+fn group_entries() -> Vec<Entry> {
+    vec![
+        Entry::default("consumer.heartbeat.interval.ms", Kind::Number, HEARTBEAT_INTERVAL.as_millis()),
+        Entry::default("consumer.session.timeout.ms", Kind::Number, SESSION_TIMEOUT.as_millis()),
     ]
 }
 
@@ -361,7 +420,7 @@ async fn describe_resource(
     }
 }
 
-/// The settings of a topic or server.
+/// The settings of a topic, server or consumer group.
 async fn entries_of(call: &Call, resource_type: i8, name: &str) -> Result<Vec<Entry>, KafkaError> {
     match resource_type {
         TOPIC => {
@@ -381,7 +440,11 @@ async fn entries_of(call: &Call, resource_type: i8, name: &str) -> Result<Vec<En
                 let message = format!("this is server {this}: ask server {name} for its settings");
                 return Err(KafkaError::new(ErrorCode::INVALID_REQUEST, message));
             }
-            Ok(server_entries(call))
+            Ok(server_entries(call.broker()))
+        }
+        GROUP => {
+            call.ctx.authorize_object(Action::Describe, Object::Group(name)).await?;
+            Ok(group_entries())
         }
         _ => Err(unknown_resource(resource_type)),
     }
@@ -498,12 +561,17 @@ async fn try_alter(
     validate_only: bool,
     values: impl FnOnce(Vec<Entry>) -> Result<Vec<(String, Option<String>)>, KafkaError>,
 ) -> Result<(), KafkaError> {
-    if matches!(resource_type, BROKER | BROKER_LOGGER) {
-        let message = "the settings of a server are in its configuration file: change them there";
-        return Err(KafkaError::new(ErrorCode::INVALID_REQUEST, message));
-    }
-    if resource_type != TOPIC {
-        return Err(unknown_resource(resource_type));
+    let read_only = |message| Err(KafkaError::new(ErrorCode::INVALID_REQUEST, message));
+    match resource_type {
+        TOPIC => {}
+        BROKER => {
+            return read_only("the settings of a server are in its configuration file: change them there");
+        }
+        BROKER_LOGGER => return read_only("use `varve debug` to change what a server logs"),
+        GROUP => {
+            return read_only("all consumer groups have the same settings in Varve, which cannot be changed");
+        }
+        _ => return Err(unknown_resource(resource_type)),
     }
     call.ctx.authorize(Action::Alter, name).await?;
     let topic = call.broker().topics.get(name).await?;
@@ -568,14 +636,30 @@ mod tests {
     }
 
     #[test]
-    fn cleanup_policy_is_returned_as_it_was_written() {
-        for text in ["delete,compact", "compact,delete", "compact"] {
-            let settings = with(&[(CLEANUP_POLICY, "delete,compact"), (CLEANUP_POLICY, text)]).unwrap();
-            assert_eq!(cleanup_policy_text(&settings).as_deref(), Some(text));
+    fn values_are_returned_as_they_were_written() {
+        for (name, earlier, written) in [
+            (CLEANUP_POLICY, "compact", "delete,compact"),
+            (CLEANUP_POLICY, "delete,compact", "compact,delete"),
+            (RETENTION_BYTES, "1", "0"),
+            (RETENTION_BYTES, "0", "1"),
+            (RETENTION_MS, "-1", "0"),
+            (SEGMENT_BYTES, "1048576", "2147483647"),
+            (MAX_MESSAGE_BYTES, "20000000", "10485760"),
+            ("message.timestamp.type", "createtime", "CreateTime"),
+        ] {
+            let settings = with(&[(name, earlier), (name, written)]).unwrap();
+            assert_eq!(own_value(&settings, name).as_deref(), Some(written), "{name}");
         }
-        let mut settings = with(&[(CLEANUP_POLICY, "delete,compact")]).unwrap();
-        settings.cleanup_policy = Some(CleanupPolicy::Delete);
-        assert_eq!(cleanup_policy_text(&settings).as_deref(), Some("delete"), "changed over gRPC");
+        assert!(with(&[(RETENTION_MS, "5000")]).unwrap().without_effect.is_empty(), "no text is needed");
+    }
+
+    #[test]
+    fn change_over_grpc_replaces_the_written_value() {
+        let mut settings = with(&[(RETENTION_BYTES, "0")]).unwrap();
+        settings.retention_bytes = Some(5000);
+        assert_eq!(own_value(&settings, RETENTION_BYTES).as_deref(), Some("5000"));
+        settings.retention_bytes = None;
+        assert_eq!(own_value(&settings, RETENTION_BYTES), None);
     }
 
     #[test]

@@ -22,7 +22,7 @@ use super::group_admin::client_host;
 use super::{Call, ITEMS_MAX, distinct, int32, serve_items, unsigned};
 
 /// How often clients send heartbeats, as in Kafka.
-const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
+pub(super) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How often members without partitions send heartbeats, so that they get their first partitions soon.
 const HEARTBEAT_INTERVAL_WITHOUT_PARTITIONS: Duration = Duration::from_secs(1);
@@ -35,7 +35,7 @@ const INSTANCE_RELEASED_AFTER: Duration = Duration::from_secs(12);
 const JOIN_WAIT: Duration = Duration::from_secs(1);
 
 /// After this time without a heartbeat a member is removed, as in Kafka.
-const SESSION_TIMEOUT: Duration = Duration::from_secs(45);
+pub(super) const SESSION_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// The rebalance timeout of a member that does not request one: the time in which it has to release partitions. Kafka's
 /// clients have the same default.

@@ -49,6 +49,9 @@ use crate::telemetry::{Measurement, REQUEST_LOG, RpcMetrics};
 use error::KafkaError;
 use topic_ids::TopicIds;
 
+/// The directory that Kafka's tools show. The path of the data directory stays private.
+const LOG_DIR: &str = "varve";
+
 /// The names of all requests in metrics.
 pub(crate) fn methods() -> impl Iterator<Item = &'static str> {
     ApiKey::ALL.into_iter().map(handlers::method)

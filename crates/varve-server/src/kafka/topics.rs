@@ -18,11 +18,8 @@ use varve_types::{ApiError, Reason, TopicName};
 
 use super::error::KafkaError;
 use super::{
-    Call, configs, distinct, int32, int64, partition_number, serve_items, serve_partitions, unsigned,
+    Call, LOG_DIR, configs, distinct, int32, int64, partition_number, serve_items, serve_partitions, unsigned,
 };
-
-/// The directory that Kafka's tools show. The path of the data directory stays private.
-const LOG_DIR: &str = "varve";
 
 pub(super) async fn create_topics(call: Call, request: CreateTopicsRequest) -> CreateTopicsResponse {
     let topics = distinct(request.topics, |topic| topic.name.clone());

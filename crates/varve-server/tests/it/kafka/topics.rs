@@ -1,7 +1,7 @@
 //! Topics and their settings with Kafka's protocol.
 
 use varve_api::v1;
-use varve_env::disk::OpKind;
+use varve_env::disk::{FaultyDisk, OpKind};
 use varve_kafka::{
     AlterConfigsRequest, AlterConfigsResource, AlterableConfig, ApiKey, CreatableTopic, CreatableTopicResult,
     CreatePartitionsRequest, CreatePartitionsTopic, CreateTopicsRequest, DeleteRecordsPartition,
@@ -13,7 +13,7 @@ use varve_kafka::{
 use varve_types::{BatchBuilder, Compression, Timestamp};
 
 use super::{KafkaClient, append, append_bytes, create_topic, start};
-use crate::support::{TOPIC, TestNode};
+use crate::support::{TOPIC, TestNode, config, env_on};
 use crate::test_cluster::{TestCluster, until};
 
 /// Waits until the node has this many topics with this many partitions each.
@@ -289,4 +289,34 @@ async fn setting_is_changed_once_in_a_request() {
         let request = IncrementalAlterConfigsRequest { resources: vec![resource], ..Default::default() };
         assert_eq!(client.ask(request).await.responses[0].error_code, expected);
     }
+}
+
+/// The settings that `kafka-topics --describe` prints: those that do not have their default.
+async fn changed_settings(client: &mut KafkaClient, resource_type: i8, name: &str) -> Vec<String> {
+    const DEFAULT_CONFIG: i8 = 5;
+    let resource =
+        DescribeConfigsResource { resource_type, resource_name: name.to_owned(), configuration_keys: None };
+    let request = DescribeConfigsRequest { resources: vec![resource], ..Default::default() };
+    let described = client.ask(request).await.results.remove(0);
+    assert!(!described.configs.is_empty(), "{described:?}");
+    let changed = described.configs.into_iter().filter(|config| config.config_source != DEFAULT_CONFIG);
+    changed.map(|config| format!("{}={}", config.name, config.value.unwrap())).collect()
+}
+
+#[tokio::test]
+async fn only_settings_that_were_set_look_changed() {
+    let disk = FaultyDisk::new(1);
+    let mut config = config();
+    config.rack = "west".to_owned();
+    config.topics.retention_ms = Some(60_000);
+    let node = TestNode::start_in(env_on(&disk), disk, config).await;
+    let mut client = KafkaClient::connect(node.node.rpc_addr()).await;
+    create_topic(&mut client, 1, &[("retention.bytes", "0"), ("max.message.bytes", "10485760")]).await;
+    let expected = ["max.message.bytes=10485760", "retention.bytes=0", "retention.ms=60000"];
+    assert_eq!(changed_settings(&mut client, 2, TOPIC).await, expected);
+    let of_server = changed_settings(&mut client, 4, "1").await;
+    for setting in ["broker.rack=west", "log.retention.ms=60000"] {
+        assert!(of_server.contains(&setting.to_owned()), "{of_server:?}");
+    }
+    assert!(changed_settings(&mut client, 32, "billing").await.is_empty());
 }
