@@ -19,7 +19,7 @@ use varve_types::{RECORD_BYTES_MAX, RECORD_BYTES_SETTING_MAX};
 
 use super::consumer_groups::{HEARTBEAT_INTERVAL, SESSION_TIMEOUT};
 use super::error::KafkaError;
-use super::{Call, LOG_DIR, distinct, int64, serve_items};
+use super::{Call, LOG_DIR, distinct, int64, serve_items, unique};
 use crate::limits::{KAFKA_FETCH_ANSWER_BYTES_MAX, KAFKA_IDLE_MAX, KAFKA_PRODUCE_BYTES_MAX};
 
 /// The types of resources with settings, under Kafka's names.
@@ -456,54 +456,53 @@ fn unknown_resource(resource_type: i8) -> KafkaError {
 }
 
 pub(super) async fn alter_configs(call: Call, request: AlterConfigsRequest) -> AlterConfigsResponse {
-    let resources =
-        distinct(request.resources, |resource| (resource.resource_type, resource.resource_name.clone()));
-    let replace = |resource: AlterConfigsResource| {
+    let key = |resource: &AlterConfigsResource| (resource.resource_type, resource.resource_name.clone());
+    let replace = |(resource, is_unique): (AlterConfigsResource, Result<(), KafkaError>)| {
         let AlterConfigsResource { resource_type, resource_name, configs } = resource;
-        let values = move |entries| Ok(replaced_values(entries, configs));
+        let values = move |entries| is_unique.and_then(|()| replaced_values(entries, configs));
         alter(&call, resource_type, resource_name, request.validate_only, values)
     };
+    let resources = unique(request.resources, "resource", key);
     AlterConfigsResponse { responses: serve_items(resources, replace).await, ..Default::default() }
 }
 
 /// The new values of all settings of a topic. Those that the request leaves out get their defaults.
-fn replaced_values(entries: Vec<Entry>, configs: Vec<AlterableConfig>) -> Vec<(String, Option<String>)> {
+fn replaced_values(
+    entries: Vec<Entry>,
+    configs: Vec<AlterableConfig>,
+) -> Result<Vec<(String, Option<String>)>, KafkaError> {
     let own = entries.into_iter().filter(|entry| entry.source == DYNAMIC_TOPIC_CONFIG);
     let mut values: BTreeMap<String, Option<String>> =
         own.map(|entry| (entry.name.to_owned(), None)).collect();
-    values.extend(configs.into_iter().map(|AlterableConfig { name, value }| (name, value)));
-    values.into_iter().collect()
+    for (config, is_unique) in unique(configs, "setting", |config| config.name.clone()) {
+        is_unique?;
+        values.insert(config.name, config.value);
+    }
+    Ok(values.into_iter().collect())
 }
 
 pub(super) async fn incremental_alter_configs(
     call: Call,
     request: IncrementalAlterConfigsRequest,
 ) -> IncrementalAlterConfigsResponse {
-    let resources =
-        distinct(request.resources, |resource| (resource.resource_type, resource.resource_name.clone()));
-    let change = |resource: IncrementalAlterConfigsResource| {
+    let key =
+        |resource: &IncrementalAlterConfigsResource| (resource.resource_type, resource.resource_name.clone());
+    let change = |(resource, is_unique): (IncrementalAlterConfigsResource, Result<(), KafkaError>)| {
         let IncrementalAlterConfigsResource { resource_type, resource_name, configs } = resource;
-        let values = move |entries: Vec<Entry>| changed_values(&entries, &configs);
+        let values = move |entries: Vec<Entry>| is_unique.and_then(|()| changed_values(&entries, configs));
         alter(&call, resource_type, resource_name, request.validate_only, values)
     };
+    let resources = unique(request.resources, "resource", key);
     IncrementalAlterConfigsResponse { responses: serve_items(resources, change).await, ..Default::default() }
 }
 
 /// The new values of the settings that a request changes.
 fn changed_values(
     entries: &[Entry],
-    configs: &[IncrementalAlterableConfig],
+    configs: Vec<IncrementalAlterableConfig>,
 ) -> Result<Vec<(String, Option<String>)>, KafkaError> {
-    let mut names = BTreeSet::new();
-    let change_once = |config: &IncrementalAlterableConfig| {
-        // As in Kafka. Each change of a list copies the whole list.
-        if !names.insert(config.name.clone()) {
-            let message = format!("{} is changed more than once", config.name);
-            return Err(KafkaError::new(ErrorCode::INVALID_REQUEST, message));
-        }
-        change_value(entries, config)
-    };
-    configs.iter().map(change_once).collect()
+    let configs = unique(configs, "setting", |config| config.name.clone()).into_iter();
+    configs.map(|(config, is_unique)| is_unique.and_then(|()| change_value(entries, &config))).collect()
 }
 
 /// Applies an operation to the present value of a setting. Returns the name and the new value.

@@ -25,6 +25,7 @@ mod sasl;
 mod topic_ids;
 mod topics;
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, OnceLock};
@@ -259,6 +260,27 @@ fn distinct<T, K: Ord>(mut items: Vec<T>, key: impl Fn(&T) -> K) -> Vec<T> {
     items.retain(|item| seen.len() < ITEMS_MAX && seen.insert(key(item)));
     items.shrink_to_fit();
     items
+}
+
+/// As [`distinct`], for items that change something. Each is returned with an error if the request repeats it, as in
+/// Kafka: the repetitions may contradict each other. `what` names the kind of item for the error.
+fn unique<T, K: Ord>(items: Vec<T>, what: &str, key: impl Fn(&T) -> K) -> Vec<(T, Result<(), KafkaError>)> {
+    let mut positions = BTreeMap::<K, usize>::new();
+    let mut unique: Vec<(T, Result<(), KafkaError>)> = Vec::new();
+    for item in items {
+        match positions.entry(key(&item)) {
+            Entry::Occupied(position) => {
+                let message = format!("the request names the same {what} more than once");
+                unique[*position.get()].1 = Err(KafkaError::new(ErrorCode::INVALID_REQUEST, message));
+            }
+            Entry::Vacant(position) if unique.len() < ITEMS_MAX => {
+                position.insert(unique.len());
+                unique.push((item, Ok(())));
+            }
+            Entry::Vacant(_) => {}
+        }
+    }
+    unique
 }
 
 /// The partitions that a request has named so far. Removes repeated ones, as [`distinct`] does for other items. Without

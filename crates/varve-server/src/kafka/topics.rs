@@ -1,8 +1,10 @@
 //! Requests that create and delete topics, add partitions, elect leaders, and describe the replicas on this node.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::future::ready;
 use std::sync::Arc;
 
+use futures::TryFutureExt;
 use varve_authz::{Action, Object};
 use varve_broker::topics::{NewTopic, Topic, TopicChange};
 use varve_controller::{SettingsChange, TopicSettings};
@@ -18,24 +20,24 @@ use varve_types::{ApiError, Reason, TopicName};
 
 use super::error::KafkaError;
 use super::{
-    Call, LOG_DIR, configs, distinct, int32, int64, partition_number, serve_items, serve_partitions, unsigned,
+    Call, LOG_DIR, configs, int32, int64, partition_number, serve_items, serve_partitions, unique, unsigned,
 };
 
 pub(super) async fn create_topics(call: Call, request: CreateTopicsRequest) -> CreateTopicsResponse {
-    let topics = distinct(request.topics, |topic| topic.name.clone());
-    let topics = serve_items(topics, |topic| create_topic(&call, topic, request.validate_only)).await;
-    CreateTopicsResponse { topics, ..Default::default() }
+    let call = &call;
+    let create = |(topic, is_unique): (CreatableTopic, Result<(), KafkaError>)| async move {
+        let name = topic.name.clone();
+        let created = ready(is_unique).and_then(|()| create_topic(call, topic, request.validate_only)).await;
+        created.unwrap_or_else(|error| {
+            let (error_code, error_message) = call.code_and_message(Err(error));
+            CreatableTopicResult { name, error_code, error_message, ..Default::default() }
+        })
+    };
+    let topics = unique(request.topics, "topic", |topic| topic.name.clone());
+    CreateTopicsResponse { topics: serve_items(topics, create).await, ..Default::default() }
 }
 
-async fn create_topic(call: &Call, topic: CreatableTopic, validate_only: bool) -> CreatableTopicResult {
-    let name = topic.name.clone();
-    try_create_topic(call, topic, validate_only).await.unwrap_or_else(|error| {
-        let (error_code, error_message) = call.code_and_message(Err(error));
-        CreatableTopicResult { name, error_code, error_message, ..Default::default() }
-    })
-}
-
-async fn try_create_topic(
+async fn create_topic(
     call: &Call,
     topic: CreatableTopic,
     validate_only: bool,
@@ -96,24 +98,22 @@ fn int16(number: u32) -> i16 {
 pub(super) async fn delete_topics(call: Call, request: DeleteTopicsRequest) -> DeleteTopicsResponse {
     let by_name = |name| DeleteTopicState { name: Some(name), topic_id: [0; 16] };
     let topics = request.topics.into_iter().chain(request.topic_names.into_iter().map(by_name)).collect();
-    let topics = distinct(topics, |topic: &DeleteTopicState| (topic.topic_id, topic.name.clone()));
-    let responses = serve_items(topics, |topic| delete_topic(&call, topic)).await;
-    DeleteTopicsResponse { responses, ..Default::default() }
-}
-
-async fn delete_topic(call: &Call, topic: DeleteTopicState) -> DeletableTopicResult {
-    let DeleteTopicState { mut name, topic_id } = topic;
-    let deleted = try_delete_topic(call, &mut name, topic_id).await;
-    let (error_code, error_message) = call.code_and_message(deleted.map_err(KafkaError::from));
-    DeletableTopicResult { name, topic_id, error_code, error_message }
+    let topics = unique(topics, "topic", |topic: &DeleteTopicState| (topic.topic_id, topic.name.clone()));
+    let call = &call;
+    let delete = |(topic, is_unique): (DeleteTopicState, Result<(), KafkaError>)| async move {
+        let DeleteTopicState { mut name, topic_id } = topic;
+        let deleted = match is_unique {
+            Ok(()) => delete_topic(call, &mut name, topic_id).await.map_err(KafkaError::from),
+            repeated => repeated,
+        };
+        let (error_code, error_message) = call.code_and_message(deleted);
+        DeletableTopicResult { name, topic_id, error_code, error_message }
+    };
+    DeleteTopicsResponse { responses: serve_items(topics, delete).await, ..Default::default() }
 }
 
 /// Deletes a topic by its name, or by its id if there is no name. Then sets `name`, so that the response contains it.
-async fn try_delete_topic(
-    call: &Call,
-    name: &mut Option<String>,
-    topic_id: [u8; 16],
-) -> Result<(), ApiError> {
+async fn delete_topic(call: &Call, name: &mut Option<String>, topic_id: [u8; 16]) -> Result<(), ApiError> {
     let name = match name {
         Some(name) => {
             call.ctx.authorize(Action::Delete, name).await?;
@@ -128,23 +128,18 @@ pub(super) async fn create_partitions(
     call: Call,
     request: CreatePartitionsRequest,
 ) -> CreatePartitionsResponse {
-    let topics = distinct(request.topics, |topic| topic.name.clone());
-    let results = serve_items(topics, |topic| add_partitions(&call, topic, request.validate_only)).await;
-    CreatePartitionsResponse { results, ..Default::default() }
+    let call = &call;
+    let add = |(topic, is_unique): (CreatePartitionsTopic, Result<(), KafkaError>)| async move {
+        let name = topic.name.clone();
+        let added = ready(is_unique).and_then(|()| add_partitions(call, topic, request.validate_only)).await;
+        let (error_code, error_message) = call.code_and_message(added);
+        CreatePartitionsTopicResult { name, error_code, error_message }
+    };
+    let topics = unique(request.topics, "topic", |topic| topic.name.clone());
+    CreatePartitionsResponse { results: serve_items(topics, add).await, ..Default::default() }
 }
 
 async fn add_partitions(
-    call: &Call,
-    topic: CreatePartitionsTopic,
-    validate_only: bool,
-) -> CreatePartitionsTopicResult {
-    let name = topic.name.clone();
-    let added = try_add_partitions(call, topic, validate_only).await;
-    let (error_code, error_message) = call.code_and_message(added);
-    CreatePartitionsTopicResult { name, error_code, error_message }
-}
-
-async fn try_add_partitions(
     call: &Call,
     topic: CreatePartitionsTopic,
     validate_only: bool,

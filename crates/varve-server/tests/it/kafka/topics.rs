@@ -320,3 +320,34 @@ async fn only_settings_that_were_set_look_changed() {
     }
     assert!(changed_settings(&mut client, 32, "billing").await.is_empty());
 }
+
+/// As in Kafka. The repetitions may contradict each other.
+#[tokio::test]
+async fn topic_that_a_request_names_twice_is_not_changed() {
+    let (node, mut client) = start().await;
+    let topic = |name: &str| CreatableTopic {
+        name: name.to_owned(),
+        num_partitions: 1,
+        replication_factor: -1,
+        ..Default::default()
+    };
+    let topics = vec![topic("twice"), topic(TOPIC), topic("twice")];
+    let created = client.ask(CreateTopicsRequest { topics, ..Default::default() }).await.topics;
+    let codes: Vec<ErrorCode> = created.iter().map(|topic| topic.error_code).collect();
+    assert_eq!(codes, [ErrorCode::INVALID_REQUEST, ErrorCode::NONE]);
+
+    let topics = vec![CreatePartitionsTopic { name: TOPIC.to_owned(), count: 2, assignments: None }; 2];
+    let extended = client.ask(CreatePartitionsRequest { topics, ..Default::default() }).await;
+    assert_eq!(extended.results[0].error_code, ErrorCode::INVALID_REQUEST);
+    let resource =
+        AlterConfigsResource { resource_type: 2, resource_name: TOPIC.to_owned(), configs: vec![] };
+    let altered =
+        client.ask(AlterConfigsRequest { resources: vec![resource; 2], ..Default::default() }).await;
+    assert_eq!(altered.responses[0].error_code, ErrorCode::INVALID_REQUEST);
+    client
+        .send(5, &DeleteTopicsRequest { topic_names: vec![TOPIC.to_owned(); 2], ..Default::default() })
+        .await;
+    let deleted = client.receive::<DeleteTopicsRequest>(5).await;
+    assert_eq!(deleted.responses[0].error_code, ErrorCode::INVALID_REQUEST);
+    until_topics(&node, 1, 1).await;
+}
