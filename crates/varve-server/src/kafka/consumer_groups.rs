@@ -17,6 +17,7 @@ use varve_kafka::{
 };
 use varve_types::{ApiError, Reason, TopicId, TopicName, meta};
 
+use super::authorized_operations::authorized_operations;
 use super::error::{KafkaError, coordinator_code};
 use super::group_admin::client_host;
 use super::{Call, ITEMS_MAX, distinct, int32, serve_items, unsigned};
@@ -199,14 +200,19 @@ pub(super) async fn describe(
     request: ConsumerGroupDescribeRequest,
 ) -> ConsumerGroupDescribeResponse {
     let groups = distinct(request.group_ids, String::clone);
-    let groups = serve_items(groups, |group_id| describe_group(&call, group_id)).await;
+    let groups = serve_items(groups, |group_id| {
+        describe_group(&call, group_id, request.include_authorized_operations)
+    })
+    .await;
     ConsumerGroupDescribeResponse { groups, ..Default::default() }
 }
 
-async fn describe_group(call: &Call, group_id: String) -> DescribedConsumerGroup {
+async fn describe_group(call: &Call, group_id: String, include_operations: bool) -> DescribedConsumerGroup {
     let (error_code, message) = match call.broker().describe_group(&call.ctx, &group_id).await {
         Ok(Some(group)) if matches!(group.state, GroupState::Consumer { .. }) => {
-            return described_group(group_id, group);
+            let authorized_operations =
+                authorized_operations(&call.ctx, Object::Group(&group_id), include_operations).await;
+            return DescribedConsumerGroup { authorized_operations, ..described_group(group_id, group) };
         }
         // Tools then ask with the request for classic groups.
         Ok(_) => {

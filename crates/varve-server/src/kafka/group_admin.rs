@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use varve_authz::Object;
 use varve_broker::groups::{
     CONSUMER_PROTOCOL_TYPE, GroupDescription, GroupMember, NamedPartition, encode_assignment,
     encode_subscription,
@@ -15,6 +16,7 @@ use varve_kafka::{
 };
 use varve_types::{Reason, TopicName};
 
+use super::authorized_operations::authorized_operations;
 use super::{Call, distinct, serve_items, serve_partitions, unsigned};
 
 /// The groups that this node coordinates. Clients ask every node.
@@ -51,13 +53,20 @@ pub(super) async fn list_groups(call: Call, request: ListGroupsRequest) -> ListG
 
 pub(super) async fn describe_groups(call: Call, request: DescribeGroupsRequest) -> DescribeGroupsResponse {
     let groups = distinct(request.groups, String::clone);
-    let groups = serve_items(groups, |group_id| describe_group(&call, group_id)).await;
+    let groups = serve_items(groups, |group_id| {
+        describe_group(&call, group_id, request.include_authorized_operations)
+    })
+    .await;
     DescribeGroupsResponse { groups, ..Default::default() }
 }
 
-async fn describe_group(call: &Call, group_id: String) -> DescribedGroup {
+async fn describe_group(call: &Call, group_id: String, include_operations: bool) -> DescribedGroup {
     match call.broker().describe_group(&call.ctx, &group_id).await {
-        Ok(Some(group)) => described_group(group_id, group),
+        Ok(Some(group)) => {
+            let authorized_operations =
+                authorized_operations(&call.ctx, Object::Group(&group_id), include_operations).await;
+            DescribedGroup { authorized_operations, ..described_group(group_id, group) }
+        }
         Ok(None) => missing_group(call, group_id),
         Err(error) => DescribedGroup {
             error_code: call.coordinator_code(&error),

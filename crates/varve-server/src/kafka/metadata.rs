@@ -4,7 +4,7 @@ use std::cell::LazyCell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use varve_authz::Action;
+use varve_authz::{Action, Object};
 use varve_broker::PartitionDescription;
 use varve_broker::cluster::{ClusterInfo, ServerInfo};
 use varve_broker::topics::Topic;
@@ -17,6 +17,7 @@ use varve_kafka::{
 };
 use varve_types::{ApiError, NodeId, Reason};
 
+use super::authorized_operations::authorized_operations;
 use super::connection::{EncodedAnswer, PendingAnswer};
 use super::error::metadata_code;
 use super::produce::NO_TRANSACTIONS;
@@ -107,13 +108,10 @@ pub(super) async fn describe_topics(call: Call, request: MetadataRequest) -> Met
             topics.into_iter().map(Ok).collect()
         }
     };
-    let known: Vec<Arc<Topic>> = found.iter().flatten().cloned().collect();
-    let mut partitions = call.broker().describe_with_leaders(&known).await.into_iter();
-    let topics = found.into_iter().map(|found| match found {
-        Ok(topic) => describe(&call, &topic, partitions.next().unwrap_or_default()),
-        Err(refused) => refused,
-    });
-    let topics: Vec<MetadataResponseTopic> = topics.collect();
+    let topics = describe_found(&call, found, request.include_topic_authorized_operations).await;
+    let cluster_authorized_operations =
+        authorized_operations(&call.ctx, Object::Cluster, request.include_cluster_authorized_operations)
+            .await;
     let info = call.broker().servers.current();
     let live = live_servers(&call, &info, &topics);
     let broker = |server: &ServerInfo| {
@@ -125,8 +123,33 @@ pub(super) async fn describe_topics(call: Call, request: MetadataRequest) -> Met
         cluster_id: Some(info.cluster_id.clone()),
         controller_id: controller(&info, &live),
         topics,
+        cluster_authorized_operations,
         ..Default::default()
     }
+}
+
+/// Describes the topics that were found. The others have their response already.
+async fn describe_found(
+    call: &Call,
+    found: Vec<Result<Arc<Topic>, MetadataResponseTopic>>,
+    include_operations: bool,
+) -> Vec<MetadataResponseTopic> {
+    let known: Vec<Arc<Topic>> = found.iter().flatten().cloned().collect();
+    let mut partitions = call.broker().describe_with_leaders(&known).await.into_iter();
+    let mut topics = Vec::with_capacity(found.len());
+    for found in found {
+        topics.push(match found {
+            Ok(topic) => {
+                let object = Object::Topic(topic.name.as_str());
+                let topic_authorized_operations =
+                    authorized_operations(&call.ctx, object, include_operations).await;
+                let described = describe(call, &topic, partitions.next().unwrap_or_default());
+                MetadataResponseTopic { topic_authorized_operations, ..described }
+            }
+            Err(refused) => refused,
+        });
+    }
+    topics
 }
 
 /// Finds a topic that a request names. If that fails, returns the response for this topic.
@@ -189,10 +212,10 @@ fn describe(call: &Call, topic: &Topic, partitions: Vec<PartitionDescription>) -
     }
 }
 
-pub(super) async fn describe_cluster(
-    call: Call,
-    _request: DescribeClusterRequest,
-) -> DescribeClusterResponse {
+pub(super) async fn describe_cluster(call: Call, request: DescribeClusterRequest) -> DescribeClusterResponse {
+    let cluster_authorized_operations =
+        authorized_operations(&call.ctx, Object::Cluster, request.include_cluster_authorized_operations)
+            .await;
     let info = call.broker().servers.current();
     let live = live_servers(&call, &info, &[]);
     let broker = |server: &ServerInfo| {
@@ -203,6 +226,7 @@ pub(super) async fn describe_cluster(
         cluster_id: info.cluster_id.clone(),
         controller_id: controller(&info, &live),
         brokers: live.iter().copied().map(broker).collect(),
+        cluster_authorized_operations,
         ..Default::default()
     }
 }

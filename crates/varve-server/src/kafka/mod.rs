@@ -5,11 +5,13 @@
 //!   `metadata`, `offsets`, `topics`, `configs`, `groups` (Kafka's classic protocol), `consumer_groups` (KIP-848) and
 //!   `group_admin`.
 //! - `sasl`: identifies clients without a certificate.
+//! - `authorized_operations`: what the policy allows a client, in Kafka's terms.
 //! - `error`: Kafka's error codes for the reasons of Varve's errors.
 //!
 //! Clients send each request to the node that leads the partition or coordinates the group. Most of these requests are
 //! not forwarded, because only an error makes clients look for the new leader.
 
+mod authorized_operations;
 mod configs;
 mod connection;
 mod consumer_groups;
