@@ -153,7 +153,9 @@ pub(crate) fn metadata_error(error: MetadataError) -> ApiError {
         MetadataError::ProducerOwned { .. } => ApiError::new(Reason::PermissionDenied, message),
         MetadataError::SecretTooLong => ApiError::new(Reason::Internal, message),
         MetadataError::UserExists(_) => ApiError::new(Reason::UserExists, message),
-        MetadataError::UserNotFound(_) => ApiError::new(Reason::UserNotFound, message),
+        MetadataError::UserNotFound(_) | MetadataError::VerifierNotFound(_) => {
+            ApiError::new(Reason::UserNotFound, message)
+        }
         MetadataError::TooManyUsers => quota("cluster-users", message),
         MetadataError::ProducerIdsExhausted => quota("cluster-producer-ids", message),
         MetadataError::TooManyNodes => quota("cluster-nodes", message),

@@ -1,6 +1,10 @@
 //! Commands that change the metadata.
 
-use crate::{FeatureLevel, Node, ProducerIdentity, Secret, SettingsChange, TopicSettings, User};
+use std::collections::BTreeMap;
+
+use crate::{
+    FeatureLevel, Node, ProducerIdentity, ScramMechanism, Secret, SettingsChange, TopicSettings, User,
+};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 use varve_types::{NodeId, PartitionId, ProducerId, Term, Timestamp};
@@ -91,6 +95,17 @@ pub enum Command {
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         replace: bool,
         /// The value for [`Metadata::decoy_secret`](crate::Metadata::decoy_secret) if there is none yet.
+        decoy_secret: Secret,
+    },
+    /// Sets or removes verifiers of a user. Creates the user with its first verifier, and deletes it with its last one.
+    SetVerifiers {
+        /// Its name.
+        name: String,
+        /// The new verifiers. `None` removes one, which must exist.
+        verifiers: BTreeMap<ScramMechanism, Option<Secret>>,
+        /// The value for [`User::password_set_ms`].
+        password_set_ms: Timestamp,
+        /// As for [`Command::SetUser`].
         decoy_secret: Secret,
     },
     /// Deletes a user.
@@ -305,6 +320,7 @@ impl Command {
             | Self::ClaimProducer { .. }
             | Self::AllocateProducerIds { .. }
             | Self::SetUser { .. }
+            | Self::SetVerifiers { .. }
             | Self::DeleteUser { .. }
             | Self::RegisterNode { .. }
             | Self::UpdateNode { .. }
@@ -328,13 +344,14 @@ mod tests {
 
     #[test]
     fn the_encoding_of_commands_is_stable() {
-        let all: [&[u8]; 25] = [
+        let all: [&[u8]; 26] = [
             br#"{"command":"init_producer","name":"billing"}"#,
             br#"{"command":"claim_producer","name":"billing","subject":"alice"}"#,
             br#"{"command":"claim_producer","name":"billing","subject":"alice","take_over":true}"#,
             br#"{"command":"allocate_producer_ids","count":1000}"#,
             br#"{"command":"set_user","name":"alice","user":{"scram_sha_256":"a","scram_sha_512":"b","password_set_ms":5},"decoy_secret":"c"}"#,
             br#"{"command":"set_user","name":"alice","user":{"scram_sha_256":"a","scram_sha_512":"b","password_set_ms":5},"replace":true,"decoy_secret":"c"}"#,
+            br#"{"command":"set_verifiers","name":"alice","verifiers":{"sha256":null,"sha512":"b"},"password_set_ms":5,"decoy_secret":"c"}"#,
             br#"{"command":"delete_user","name":"alice"}"#,
             br#"{"command":"create_topic","topic":"events","partitions":3,"replication_factor":1,"created_ms":5,"settings":{"retention_ms":60000}}"#,
             br#"{"command":"create_topic","topic":"events","partitions":3,"replication_factor":1,"created_ms":5,"settings":{},"alive":[1,2]}"#,

@@ -95,6 +95,9 @@ pub enum MetadataError {
     /// The user does not exist.
     #[error("user {0:?} does not exist")]
     UserNotFound(String),
+    /// The user has no verifier for a mechanism, or does not exist.
+    #[error("user {0:?} has no password for this mechanism")]
+    VerifierNotFound(String),
     /// There are too many users.
     #[error("the limit of {USERS_MAX} users is reached; delete users that are no longer needed")]
     TooManyUsers,

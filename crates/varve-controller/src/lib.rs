@@ -47,5 +47,5 @@ pub use plan::plan;
 pub use producers::ProducerIdentity;
 pub use settings::{CleanupPolicy, SettingsChange, TopicSettings};
 pub use topic::{Topic, TopicKind};
-pub use users::{Secret, User};
+pub use users::{ScramMechanism, Secret, User};
 pub use voters::{controller_voters, controller_voters_wanted};

@@ -27,8 +27,9 @@ pub const USERS_MAX: usize = 1_000;
 /// distinguish from users.
 pub const USER_NAME_BYTES_MAX: usize = 256;
 
-/// Limit of a [`Secret`](crate::Secret) of a user, in bytes. A verifier for SCRAM-SHA-512 has 229.
-pub const SECRET_BYTES_MAX: usize = 256;
+/// Limit of a [`Secret`](crate::Secret) of a user, in bytes. A verifier for SCRAM-SHA-512 with a salt of 64
+/// bytes, as librdkafka chooses it, has 286.
+pub const SECRET_BYTES_MAX: usize = 288;
 
 /// Number of producer ids that a node allocates at once, to save commands.
 pub const PRODUCER_IDS_BLOCK: u32 = 1_000;

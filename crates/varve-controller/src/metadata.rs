@@ -291,6 +291,15 @@ impl Metadata {
                 Arc::make_mut(&mut self.users).set(name, user, *replace, decoy_secret)?;
                 self.changed(Response::Done)
             }
+            Command::SetVerifiers { name, verifiers, password_set_ms, decoy_secret } => {
+                Arc::make_mut(&mut self.users).set_verifiers(
+                    name,
+                    verifiers,
+                    *password_set_ms,
+                    decoy_secret,
+                )?;
+                self.changed(Response::Done)
+            }
             Command::DeleteUser { name } => {
                 Arc::make_mut(&mut self.users).delete(name)?;
                 self.changed(Response::Done)

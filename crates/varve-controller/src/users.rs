@@ -9,14 +9,38 @@ use std::sync::Arc;
 use varve_types::Timestamp;
 
 /// A user with a password, for clients without a certificate. The password is not stored, only what verifies it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct User {
-    /// Verifier for SCRAM-SHA-256.
-    pub scram_sha_256: Secret,
+    /// Verifier for SCRAM-SHA-256. A user has at least one of the verifiers.
+    pub scram_sha_256: Option<Secret>,
     /// Verifier for SCRAM-SHA-512.
-    pub scram_sha_512: Secret,
+    pub scram_sha_512: Option<Secret>,
+    /// Whether the verifiers were set one by one, as Kafka's tools do. Otherwise they belong to the same password.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub per_mechanism: bool,
     /// When the password was set. The broker replaces it by the append time of the command's entry.
     pub password_set_ms: Timestamp,
+}
+
+/// A variant of SCRAM (RFC 5802), for which a user can have a verifier.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ScramMechanism {
+    /// SCRAM-SHA-256.
+    Sha256,
+    /// SCRAM-SHA-512.
+    Sha512,
+}
+
+impl User {
+    /// Its verifier for a mechanism.
+    #[must_use]
+    pub fn verifier(&self, mechanism: ScramMechanism) -> Option<&Secret> {
+        match mechanism {
+            ScramMechanism::Sha256 => self.scram_sha_256.as_ref(),
+            ScramMechanism::Sha512 => self.scram_sha_512.as_ref(),
+        }
+    }
 }
 
 /// Text that must not appear in logs. `Debug` hides it.
@@ -75,8 +99,8 @@ impl Users {
         if !(1..=USER_NAME_BYTES_MAX).contains(&name.len()) || name.chars().any(char::is_control) {
             return Err(MetadataError::UserName);
         }
-        let secrets = [&user.scram_sha_256, &user.scram_sha_512, decoy_secret];
-        if secrets.iter().any(|secret| secret.0.len() > SECRET_BYTES_MAX) {
+        let secrets = [user.scram_sha_256.as_ref(), user.scram_sha_512.as_ref(), Some(decoy_secret)];
+        if secrets.iter().flatten().any(|secret| secret.0.len() > SECRET_BYTES_MAX) {
             return Err(MetadataError::SecretTooLong);
         }
         let exists = self.by_name.contains_key(name);
@@ -89,6 +113,36 @@ impl Users {
         self.decoy_secret.get_or_insert_with(|| decoy_secret.clone());
         self.by_name.insert(name.into(), Arc::new(user.clone()));
         Ok(())
+    }
+
+    /// Sets or removes verifiers of a user. Creates the user with its first verifier, and deletes it with its last one.
+    pub(crate) fn set_verifiers(
+        &mut self,
+        name: &str,
+        verifiers: &BTreeMap<ScramMechanism, Option<Secret>>,
+        time: Timestamp,
+        decoy_secret: &Secret,
+    ) -> Result<(), MetadataError> {
+        let before = self.get(name).cloned().unwrap_or_default();
+        if verifiers.iter().any(|(mechanism, new)| new.is_none() && before.verifier(*mechanism).is_none()) {
+            return Err(MetadataError::VerifierNotFound(name.to_owned()));
+        }
+        let verifier = |mechanism| match verifiers.get(&mechanism) {
+            Some(new) => new.clone(),
+            None if before.per_mechanism => before.verifier(mechanism).cloned(),
+            // A password that was changed or removed must not remain valid with the other mechanism.
+            None => None,
+        };
+        let user = User {
+            scram_sha_256: verifier(ScramMechanism::Sha256),
+            scram_sha_512: verifier(ScramMechanism::Sha512),
+            per_mechanism: true,
+            password_set_ms: time,
+        };
+        if user.scram_sha_256.is_none() && user.scram_sha_512.is_none() {
+            return self.delete(name);
+        }
+        self.set(name, &user, true, decoy_secret)
     }
 
     pub(crate) fn delete(&mut self, name: &str) -> Result<(), MetadataError> {
@@ -104,8 +158,29 @@ mod tests {
     use super::*;
 
     fn user(verifier: &str) -> User {
-        let (scram_sha_256, scram_sha_512) = (Secret::new(verifier), Secret::new(verifier));
-        User { scram_sha_256, scram_sha_512, password_set_ms: Timestamp::new(7) }
+        let verifier = Some(Secret::new(verifier));
+        User { scram_sha_256: verifier.clone(), scram_sha_512: verifier, ..User::default() }
+    }
+
+    #[test]
+    fn verifiers_are_independent_unless_they_belong_to_one_password() {
+        use ScramMechanism::{Sha256, Sha512};
+        let secret = Secret::new("s");
+        let mut users = Users::default();
+        users.set("alice", &user("old"), false, &secret).unwrap();
+        let mut set = |mechanism, verifier: Option<&str>| {
+            let verifiers = BTreeMap::from([(mechanism, verifier.map(Secret::new))]);
+            users.set_verifiers("alice", &verifiers, Timestamp::new(7), &secret)?;
+            let texts = |user: &User| {
+                [Sha256, Sha512].map(|of| user.verifier(of).map_or("-", Secret::reveal)).join(" ")
+            };
+            Ok(users.get("alice").map(texts).unwrap_or_default())
+        };
+        assert_eq!(set(Sha512, Some("a")).as_deref(), Ok("- a"), "the old password is gone");
+        assert_eq!(set(Sha256, None), Err(MetadataError::VerifierNotFound("alice".to_owned())));
+        assert_eq!(set(Sha256, Some("b")).as_deref(), Ok("b a"));
+        assert_eq!(set(Sha512, None).as_deref(), Ok("b -"));
+        assert_eq!(set(Sha256, None).as_deref(), Ok(""), "the user is deleted");
     }
 
     #[test]

@@ -42,9 +42,14 @@ pub fn kafka_messages(data: &[u8]) {
         ApiKey::ElectLeaders => decode::<ElectLeadersRequest>,
         ApiKey::IncrementalAlterConfigs => decode::<IncrementalAlterConfigsRequest>,
         ApiKey::OffsetDelete => decode::<OffsetDeleteRequest>,
+        ApiKey::DescribeClientQuotas => decode::<DescribeClientQuotasRequest>,
+        ApiKey::DescribeUserScramCredentials => decode::<DescribeUserScramCredentialsRequest>,
+        ApiKey::AlterUserScramCredentials => decode::<AlterUserScramCredentialsRequest>,
         ApiKey::DescribeCluster => decode::<DescribeClusterRequest>,
         ApiKey::ConsumerGroupHeartbeat => decode::<ConsumerGroupHeartbeatRequest>,
         ApiKey::ConsumerGroupDescribe => decode::<ConsumerGroupDescribeRequest>,
+        ApiKey::ListConfigResources => decode::<ListConfigResourcesRequest>,
+        ApiKey::DescribeTopicPartitions => decode::<DescribeTopicPartitionsRequest>,
     };
     decode(bytes, header.api_version);
 }

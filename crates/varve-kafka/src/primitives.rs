@@ -251,9 +251,9 @@ impl Tags {
     }
 }
 
-macro_rules! integers {
-    ($($integer:ty, $get:ident, $put:ident;)*) => {$(
-        impl Wire for $integer {
+macro_rules! numbers {
+    ($($number:ty, $get:ident, $put:ident;)*) => {$(
+        impl Wire for $number {
             fn read(from: &mut Decoder) -> Result<Self, DecodeError> {
                 from.bytes.$get().map_err(|_| DecodeError::Truncated)
             }
@@ -265,11 +265,12 @@ macro_rules! integers {
     )*};
 }
 
-integers! {
+numbers! {
     i8, try_get_i8, put_i8;
     i16, try_get_i16, put_i16;
     i32, try_get_i32, put_i32;
     i64, try_get_i64, put_i64;
+    f64, try_get_f64, put_f64;
 }
 
 impl Wire for bool {

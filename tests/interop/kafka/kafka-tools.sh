@@ -45,6 +45,7 @@ check_topics() {
   output=$(topics --describe --topic "$topic")
   grep -q "PartitionCount: 2" <<<"$output" || fail "$output"
   grep -q "retention.ms=3600000" <<<"$output" || fail "$output"
+  grep -q "segment.bytes" <<<"$output" && fail "a default looks changed: $output"
   topics --alter --topic "$topic" --partitions 3
   output=$(topics --describe --topic "$topic")
   expect "partitions with a leader" 3 "$(grep -c 'Leader: [0-9]' <<<"$output")"
@@ -89,7 +90,7 @@ check_brokers() {
   local broker
   broker=$(tool BrokerApiVersionsCommand | grep -oE 'id: [0-9]+' | head -n 1 | cut -c5-)
   [ -n "$broker" ] || fail "no broker listed"
-  configs --entity-type brokers --entity-name "$broker" --describe --all | grep '=' >&2 || fail "no settings"
+  configs --entity-type brokers --entity-name "$broker" --describe --all | matches broker.rack= || fail "no settings"
 }
 
 check_offsets() {

@@ -67,6 +67,7 @@ impl StateMachine for MetadataState {
             }
             Command::MaintainNode { started_ms, .. } => *started_ms = append_time,
             Command::SetUser { user, .. } => user.password_set_ms = append_time,
+            Command::SetVerifiers { password_set_ms, .. } => *password_set_ms = append_time,
             _ => {}
         }
         self.0.apply(&command)
@@ -433,8 +434,9 @@ mod tests {
             let set = Command::SetUser {
                 name: long(number, USER_NAME_BYTES_MAX),
                 user: User {
-                    scram_sha_256: secret(),
-                    scram_sha_512: secret(),
+                    scram_sha_256: Some(secret()),
+                    scram_sha_512: Some(secret()),
+                    per_mechanism: true,
                     password_set_ms: Timestamp::new(i64::MAX),
                 },
                 replace: false,

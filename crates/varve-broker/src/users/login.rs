@@ -2,6 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use varve_controller::ScramMechanism;
 use varve_net::host_of;
 
 use super::scram::{ClientFirst, ScramError, ScramExchange, ScramHash};
@@ -110,8 +111,8 @@ impl Login {
             return Err(LoginError::Protocol("a message is too long"));
         }
         match state {
-            State::Start(Mechanism::ScramSha256) => self.start_scram(ScramHash::Sha256, message),
-            State::Start(Mechanism::ScramSha512) => self.start_scram(ScramHash::Sha512, message),
+            State::Start(Mechanism::ScramSha256) => self.start_scram(ScramMechanism::Sha256, message),
+            State::Start(Mechanism::ScramSha512) => self.start_scram(ScramMechanism::Sha512, message),
             State::Start(Mechanism::Plain) => self.check_plain(message).await,
             State::Proof { account, exchange } => {
                 let proof = match exchange.finish(message) {
@@ -125,9 +126,9 @@ impl Login {
         }
     }
 
-    fn start_scram(&mut self, hash: ScramHash, message: &[u8]) -> Result<LoginStep, LoginError> {
+    fn start_scram(&mut self, mechanism: ScramMechanism, message: &[u8]) -> Result<LoginStep, LoginError> {
         let first = ClientFirst::parse(message).map_err(LoginError::Protocol)?;
-        let (account, verifier) = self.users.account(hash, &first.name);
+        let (account, verifier) = self.users.account(mechanism, &first.name);
         let (exchange, answer) = ScramExchange::start(first, verifier, &self.users.random());
         self.state = State::Proof { account, exchange: Box::new(exchange) };
         Ok(LoginStep::Continue(answer))
@@ -136,7 +137,11 @@ impl Login {
     async fn check_plain(&self, message: &[u8]) -> Result<LoginStep, LoginError> {
         let (user, password) = parse_plain(message).map_err(LoginError::Protocol)?;
         let password = password.to_owned();
-        let (account, verifier) = self.users.account(ScramHash::Sha256, user);
+        // A user may have a verifier for only one mechanism. An unknown one gets the decoy for the usual one.
+        let mechanisms = [ScramMechanism::Sha512, ScramMechanism::Sha256];
+        let stored =
+            mechanisms.into_iter().find(|mechanism| self.users.iterations(user, *mechanism).is_some());
+        let (account, verifier) = self.users.account(stored.unwrap_or(ScramMechanism::Sha512), user);
         let is_right = self.users.run_hashing(move || verifier.is_password(&password));
         self.finish(account, async { is_right.await.then(String::new) }).await
     }

@@ -9,12 +9,14 @@ mod scram;
 mod throttle;
 
 pub use login::{Login, LoginError, LoginStep, Mechanism};
+pub use scram::SaltedPassword;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
-use varve_controller::{Command, Metadata, Secret, User};
+use varve_controller::{Command, Metadata, ScramMechanism, Secret, User};
 use varve_env::Env;
 use varve_types::{ApiError, Reason, Timestamp};
 
@@ -92,14 +94,51 @@ impl Users {
         let salt = self.random();
         let verifiers = self.run_hashing(move || {
             [ScramHash::Sha256, ScramHash::Sha512]
-                .map(|hash| Secret::new(&Verifier::of_password(hash, &password, &salt).to_text()))
+                .map(|hash| Some(Secret::new(&Verifier::of_password(hash, &password, &salt).to_text())))
         });
         let [scram_sha_256, scram_sha_512] = verifiers.await;
-        let user = User { scram_sha_256, scram_sha_512, password_set_ms: Timestamp::default() };
+        let user = User { scram_sha_256, scram_sha_512, ..User::default() };
         let decoy_secret = Secret::new(&hex(&self.random()));
         self.change(Command::SetUser { name: name.to_owned(), user, replace, decoy_secret }).await?;
         tracing::info!(user = name, "the password of a user was set");
         Ok(())
+    }
+
+    /// Sets passwords of a user that the client has hashed, as Kafka's tools do. `None` removes the password for a
+    /// mechanism. The user is created with its first password, and deleted with its last one. The caller must have
+    /// authorized the request and checked the name.
+    ///
+    /// # Errors
+    /// `USER_NOT_FOUND` if a password to remove does not exist; otherwise as [`Users::create`].
+    pub async fn set_salted_passwords(
+        &self,
+        ctx: &RequestContext,
+        name: &str,
+        passwords: BTreeMap<ScramMechanism, Option<SaltedPassword>>,
+    ) -> Result<(), ApiError> {
+        require_tls(ctx)?;
+        let mut verifiers = BTreeMap::new();
+        for (mechanism, password) in passwords {
+            let verifier = password.map(|password| Verifier::of_salted_password(mechanism.into(), &password));
+            verifiers
+                .insert(mechanism, verifier.transpose()?.map(|verifier| Secret::new(&verifier.to_text())));
+        }
+        let command = Command::SetVerifiers {
+            name: name.to_owned(),
+            verifiers,
+            password_set_ms: Timestamp::default(),
+            decoy_secret: Secret::new(&hex(&self.random())),
+        };
+        self.change(command).await?;
+        tracing::info!(user = name, "a password of a user was set or removed");
+        Ok(())
+    }
+
+    /// The iterations of a user's password for a mechanism; `None` if it has none. The caller must have authorized the
+    /// request.
+    #[must_use]
+    pub fn iterations(&self, name: &str, mechanism: ScramMechanism) -> Option<u32> {
+        Some(Verifier::parse(self.view.state().user(name)?.verifier(mechanism)?.reveal())?.iterations())
     }
 
     /// All users with the time at which their password was set, sorted by name. The caller must have authorized the
@@ -143,17 +182,14 @@ impl Users {
     }
 
     /// The account of a user with its verifier. An unknown user has a decoy that looks the same to the client.
-    fn account(&self, hash: ScramHash, name: &str) -> (Account, Verifier) {
+    fn account(&self, mechanism: ScramMechanism, name: &str) -> (Account, Verifier) {
         let state = self.view.state();
         // The secret is created with the first user. Before that, there is no name that a client could find out.
         let secret = state.decoy_secret().map_or("", Secret::reveal);
         // Computed in both cases, so that the time does not tell whether the user exists.
-        let decoy = Verifier::decoy(hash, secret, name);
+        let decoy = Verifier::decoy(mechanism.into(), secret, name);
         let account = Account { name: name.into(), stored: state.user(name).cloned() };
-        let stored = account.stored.as_ref().map(|user| match hash {
-            ScramHash::Sha256 => &user.scram_sha_256,
-            ScramHash::Sha512 => &user.scram_sha_512,
-        });
+        let stored = account.stored.as_ref().and_then(|user| user.verifier(mechanism));
         let verifier = stored.and_then(|stored| Verifier::parse(stored.reveal())).unwrap_or(decoy);
         (account, verifier)
     }

@@ -8,11 +8,22 @@ use std::num::NonZeroU32;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use bytes::Bytes;
 use ring::{digest, hmac, pbkdf2};
 use subtle::ConstantTimeEq;
+use varve_controller::ScramMechanism;
+use varve_types::ApiError;
+
+use crate::error::invalid;
 
 /// Iterations of PBKDF2 for new passwords. Kafka's clients accept no fewer.
 const ITERATIONS: NonZeroU32 = NonZeroU32::new(4096).expect("it is not 0");
+
+/// Most iterations that a client can choose, as in Kafka. The server computes them for each login with PLAIN.
+const ITERATIONS_MAX: NonZeroU32 = NonZeroU32::new(16_384).expect("it is not 0");
+
+/// Longest salt that a client can choose, in bytes.
+const SALT_BYTES_MAX: usize = 64;
 
 /// Bytes of the salt of a verifier for an unknown name: as many as in the salt of a user.
 const SALT_BYTES: usize = super::RANDOM_BYTES;
@@ -66,6 +77,26 @@ impl ScramHash {
     }
 }
 
+impl From<ScramMechanism> for ScramHash {
+    fn from(mechanism: ScramMechanism) -> Self {
+        match mechanism {
+            ScramMechanism::Sha256 => Self::Sha256,
+            ScramMechanism::Sha512 => Self::Sha512,
+        }
+    }
+}
+
+/// A password that a client has hashed with PBKDF2. It is enough to log in, and therefore has no `Debug`.
+#[allow(missing_debug_implementations, reason = "it is a secret")]
+pub struct SaltedPassword {
+    /// The iterations of PBKDF2.
+    pub iterations: u32,
+    /// The salt.
+    pub salt: Bytes,
+    /// `SaltedPassword` of RFC 5802.
+    pub salted_password: Bytes,
+}
+
 /// What the server stores for a password: enough to verify it, but not to log in. `Debug` hides it, because an attacker
 /// could use it to try passwords offline.
 #[derive(Clone, PartialEq, Eq)]
@@ -80,14 +111,37 @@ pub(crate) struct Verifier {
 impl Verifier {
     /// The verifier of a new password. It takes milliseconds.
     pub(crate) fn of_password(hash: ScramHash, password: &str, salt: &[u8]) -> Self {
-        let salted = hash.salted_password(password, salt, ITERATIONS);
-        let client_key = hash.hmac(&salted, b"Client Key");
+        Self::new(hash, ITERATIONS, salt, &hash.salted_password(password, salt, ITERATIONS))
+    }
+
+    /// The verifier of a password that a client has hashed.
+    ///
+    /// # Errors
+    /// If a parameter is not allowed.
+    pub(crate) fn of_salted_password(hash: ScramHash, password: &SaltedPassword) -> Result<Self, ApiError> {
+        let SaltedPassword { iterations, salt, salted_password } = password;
+        let iterations = NonZeroU32::new(*iterations);
+        let Some(iterations) = iterations.filter(|count| (ITERATIONS..=ITERATIONS_MAX).contains(count))
+        else {
+            return Err(invalid("iterations", format!("use {ITERATIONS} to {ITERATIONS_MAX}")));
+        };
+        if !(1..=SALT_BYTES_MAX).contains(&salt.len()) {
+            return Err(invalid("salt", format!("use 1 to {SALT_BYTES_MAX} bytes")));
+        }
+        if salted_password.len() != hash.digest_algorithm().output_len() {
+            return Err(invalid("salted_password", format!("it is not a hash of {}", hash.mechanism())));
+        }
+        Ok(Self::new(hash, iterations, salt, salted_password))
+    }
+
+    fn new(hash: ScramHash, iterations: NonZeroU32, salt: &[u8], salted: &[u8]) -> Self {
+        let client_key = hash.hmac(salted, b"Client Key");
         Self {
             hash,
-            iterations: ITERATIONS,
+            iterations,
             salt: salt.to_vec(),
             stored_key: hash.digest(client_key.as_ref()).as_ref().to_vec(),
-            server_key: hash.hmac(&salted, b"Server Key").as_ref().to_vec(),
+            server_key: hash.hmac(salted, b"Server Key").as_ref().to_vec(),
         }
     }
 
@@ -135,6 +189,11 @@ impl Verifier {
         let [salt, stored_key, server_key] =
             [&self.salt, &self.stored_key, &self.server_key].map(|bytes| BASE64.encode(bytes));
         format!("{mechanism}${iterations}:{salt}${stored_key}:{server_key}")
+    }
+
+    /// The iterations of PBKDF2.
+    pub(crate) fn iterations(&self) -> u32 {
+        self.iterations.get()
     }
 
     /// Checks a password. It takes milliseconds.

@@ -1,6 +1,7 @@
 // Generated from messages.txt by tests/it/generated.rs.
 
 mod alter_configs;
+mod alter_user_scram_credentials;
 mod api_versions;
 mod consumer_group_describe;
 mod consumer_group_heartbeat;
@@ -10,10 +11,13 @@ mod delete_groups;
 mod delete_records;
 mod delete_topics;
 mod describe_acls;
+mod describe_client_quotas;
 mod describe_cluster;
 mod describe_configs;
 mod describe_groups;
 mod describe_log_dirs;
+mod describe_topic_partitions;
+mod describe_user_scram_credentials;
 mod elect_leaders;
 mod fetch;
 mod find_coordinator;
@@ -22,6 +26,7 @@ mod incremental_alter_configs;
 mod init_producer_id;
 mod join_group;
 mod leave_group;
+mod list_config_resources;
 mod list_groups;
 mod list_offsets;
 mod metadata;
@@ -37,6 +42,7 @@ mod sync_group;
 use bytes::Bytes;
 
 pub use alter_configs::*;
+pub use alter_user_scram_credentials::*;
 pub use api_versions::*;
 pub use consumer_group_describe::*;
 pub use consumer_group_heartbeat::*;
@@ -46,10 +52,13 @@ pub use delete_groups::*;
 pub use delete_records::*;
 pub use delete_topics::*;
 pub use describe_acls::*;
+pub use describe_client_quotas::*;
 pub use describe_cluster::*;
 pub use describe_configs::*;
 pub use describe_groups::*;
 pub use describe_log_dirs::*;
+pub use describe_topic_partitions::*;
+pub use describe_user_scram_credentials::*;
 pub use elect_leaders::*;
 pub use fetch::*;
 pub use find_coordinator::*;
@@ -58,6 +67,7 @@ pub use incremental_alter_configs::*;
 pub use init_producer_id::*;
 pub use join_group::*;
 pub use leave_group::*;
+pub use list_config_resources::*;
 pub use list_groups::*;
 pub use list_offsets::*;
 pub use metadata::*;
@@ -109,14 +119,19 @@ pub enum ApiKey {
     ElectLeaders = 43,
     IncrementalAlterConfigs = 44,
     OffsetDelete = 47,
+    DescribeClientQuotas = 48,
+    DescribeUserScramCredentials = 50,
+    AlterUserScramCredentials = 51,
     DescribeCluster = 60,
     ConsumerGroupHeartbeat = 68,
     ConsumerGroupDescribe = 69,
+    ListConfigResources = 74,
+    DescribeTopicPartitions = 75,
 }
 
 impl ApiKey {
     /// All of them.
-    pub const ALL: [Self; 33] = [
+    pub const ALL: [Self; 38] = [
         Self::Produce,
         Self::Fetch,
         Self::ListOffsets,
@@ -147,9 +162,14 @@ impl ApiKey {
         Self::ElectLeaders,
         Self::IncrementalAlterConfigs,
         Self::OffsetDelete,
+        Self::DescribeClientQuotas,
+        Self::DescribeUserScramCredentials,
+        Self::AlterUserScramCredentials,
         Self::DescribeCluster,
         Self::ConsumerGroupHeartbeat,
         Self::ConsumerGroupDescribe,
+        Self::ListConfigResources,
+        Self::DescribeTopicPartitions,
     ];
 
     pub(crate) fn version_ranges(self) -> Versions {
@@ -184,9 +204,14 @@ impl ApiKey {
             Self::ElectLeaders => (0..=2, 0, 2),
             Self::IncrementalAlterConfigs => (0..=1, 0, 1),
             Self::OffsetDelete => (0..=0, 0, i16::MAX),
+            Self::DescribeClientQuotas => (0..=1, 0, 1),
+            Self::DescribeUserScramCredentials => (0..=0, 0, 0),
+            Self::AlterUserScramCredentials => (0..=0, 0, 0),
             Self::DescribeCluster => (0..=1, 0, 0),
             Self::ConsumerGroupHeartbeat => (0..=1, 0, 0),
             Self::ConsumerGroupDescribe => (0..=1, 0, 0),
+            Self::ListConfigResources => (0..=1, 0, 0),
+            Self::DescribeTopicPartitions => (0..=0, 0, 0),
         };
         Versions { served, advertised_min, flexible_min }
     }

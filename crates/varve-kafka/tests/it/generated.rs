@@ -200,6 +200,7 @@ fn rust_type(field: &Field) -> String {
         "int16" => "i16",
         "int32" => "i32",
         "int64" => "i64",
+        "float64" => "f64",
         "string" => "String",
         "uuid" => "[u8; 16]",
         "bytes" | "records" => "Bytes",

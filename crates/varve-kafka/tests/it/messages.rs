@@ -51,8 +51,10 @@ pub(crate) fn messages() -> Vec<MessageType> {
         DeleteTopicsRequest DeleteRecordsRequest InitProducerIdRequest OffsetForLeaderEpochRequest
         DescribeAclsRequest DescribeConfigsRequest AlterConfigsRequest DescribeLogDirsRequest
         SaslAuthenticateRequest CreatePartitionsRequest DeleteGroupsRequest ElectLeadersRequest
-        IncrementalAlterConfigsRequest OffsetDeleteRequest DescribeClusterRequest ConsumerGroupHeartbeatRequest
-        ConsumerGroupDescribeRequest
+        IncrementalAlterConfigsRequest OffsetDeleteRequest DescribeClientQuotasRequest
+        DescribeUserScramCredentialsRequest AlterUserScramCredentialsRequest DescribeClusterRequest
+        ConsumerGroupHeartbeatRequest ConsumerGroupDescribeRequest ListConfigResourcesRequest
+        DescribeTopicPartitionsRequest
     };
     assert_eq!(messages.each_ref().map(|[request, _]| request.api), ApiKey::ALL, "no API is missing here");
     messages.into_iter().flatten().collect()
@@ -160,7 +162,8 @@ fn fields(message: &impl Debug) -> String {
             "true" | "false" => fields.push(token.to_owned()),
             _ if token.len() == 36 && token.matches('-').count() == 4 => fields.push(uuid(token)),
             _ if first == '"' || first == '-' || first.is_ascii_digit() => fields.push(token.to_owned()),
-            _ if rest.starts_with(':') => fields.push(token.to_owned()),
+            // `kafka-protocol` puts an underscore before keywords.
+            _ if rest.starts_with(':') => fields.push(token.trim_start_matches('_').to_owned()),
             // Punctuation, or the name of a type.
             _ => {}
         }

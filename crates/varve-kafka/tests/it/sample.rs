@@ -122,6 +122,7 @@ impl Sampler {
             "int16" => self.message.extend((bits as i16 & !0x2000 | 0x1000).to_be_bytes()),
             "int32" => self.message.extend((bits as i32).to_be_bytes()),
             "int64" => self.message.extend(bits.to_be_bytes()),
+            "float64" => self.message.extend(f64::from(bits as i32).to_be_bytes()),
             "uuid" => (0..2).for_each(|_| self.message.extend(self.random.next().to_be_bytes())),
             "string" => {
                 let string = "aé".repeat(self.random_length(100));

@@ -9,10 +9,12 @@ use varve_broker::topics::{TopicChange, TopicDefaults};
 use varve_controller::{CleanupPolicy, GROUP_SHARDS, SettingsChange, TopicSettings};
 use varve_kafka::{
     AlterConfigsRequest, AlterConfigsResource, AlterConfigsResourceResponse, AlterConfigsResponse,
-    AlterableConfig, CreatableTopicConfigs, DescribeAclsRequest, DescribeAclsResponse,
-    DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResourceResult, DescribeConfigsResponse,
-    DescribeConfigsResult, DescribeConfigsSynonym, ErrorCode, IncrementalAlterConfigsRequest,
-    IncrementalAlterConfigsResource, IncrementalAlterConfigsResponse, IncrementalAlterableConfig,
+    AlterableConfig, ConfigResource, CreatableTopicConfigs, DescribeAclsRequest, DescribeAclsResponse,
+    DescribeClientQuotasRequest, DescribeClientQuotasResponse, DescribeConfigsRequest,
+    DescribeConfigsResource, DescribeConfigsResourceResult, DescribeConfigsResponse, DescribeConfigsResult,
+    DescribeConfigsSynonym, ErrorCode, IncrementalAlterConfigsRequest, IncrementalAlterConfigsResource,
+    IncrementalAlterConfigsResponse, IncrementalAlterableConfig, ListConfigResourcesRequest,
+    ListConfigResourcesResponse,
 };
 use varve_storage::{PartitionConfig, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN};
 use varve_types::{RECORD_BYTES_MAX, RECORD_BYTES_SETTING_MAX};
@@ -26,6 +28,7 @@ use crate::limits::{KAFKA_FETCH_ANSWER_BYTES_MAX, KAFKA_IDLE_MAX, KAFKA_PRODUCE_
 const TOPIC: i8 = 2;
 const BROKER: i8 = 4;
 const BROKER_LOGGER: i8 = 8;
+const CLIENT_METRICS: i8 = 16;
 const GROUP: i8 = 32;
 
 /// The sources of a value, under Kafka's names.
@@ -327,7 +330,6 @@ fn server_entries(broker: &Broker) -> Vec<Entry> {
         Entry::default("group.min.session.timeout.ms", Number, CLASSIC_SESSION_TIMEOUT_MS.start()),
         // Tools take the version of the server from this setting.
         Entry::default("inter.broker.protocol.version", Text, "4.0-IV3"),
-        Entry::default("log.cleaner.enable", Boolean, false),
         Entry::default("log.dirs", List, LOG_DIR),
         Entry::default("log.message.timestamp.type", Text, "CreateTime"),
         Entry::default(MIN_INSYNC_REPLICAS, Number, majority(defaults.replication_factor)),
@@ -566,7 +568,7 @@ async fn try_alter(
         BROKER => {
             return read_only("the settings of a server are in its configuration file: change them there");
         }
-        BROKER_LOGGER => return read_only("use `varve debug` to change what a server logs"),
+        BROKER_LOGGER => return read_only("use `varve debug log-level` to change the log level"),
         GROUP => {
             return read_only("all consumer groups have the same settings in Varve, which cannot be changed");
         }
@@ -585,6 +587,54 @@ async fn try_alter(
         call.broker().topics.alter(topic.name.clone(), change).await?;
     }
     Ok(())
+}
+
+/// Lists the topics and servers. As in Kafka, groups and subscriptions to the metrics of clients are only listed if they
+/// have settings of their own, which they never have in Varve.
+pub(super) async fn list_config_resources(
+    call: Call,
+    request: ListConfigResourcesRequest,
+) -> ListConfigResourcesResponse {
+    const TYPES: [i8; 5] = [TOPIC, BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP];
+    if let Err(error) = call.ctx.authorize_object(Action::Describe, Object::Cluster).await {
+        return ListConfigResourcesResponse { error_code: call.code(&error), ..Default::default() };
+    }
+    let types = match request.resource_types.as_slice() {
+        _ if call.version == 0 => &[CLIENT_METRICS],
+        [] => TYPES.as_slice(),
+        types => types,
+    };
+    if !types.iter().all(|wanted| TYPES.contains(wanted)) {
+        return ListConfigResourcesResponse {
+            error_code: ErrorCode::UNSUPPORTED_VERSION,
+            ..Default::default()
+        };
+    }
+    let mut config_resources = Vec::new();
+    for resource_type in TYPES.into_iter().filter(|known| types.contains(known)) {
+        let resource = |resource_name| ConfigResource { resource_name, resource_type };
+        match resource_type {
+            TOPIC => {
+                let (topics, _) = call.broker().list_topics(&call.ctx, "", usize::MAX).await;
+                config_resources.extend(topics.iter().map(|topic| resource(topic.name.to_string())));
+            }
+            BROKER | BROKER_LOGGER => {
+                let info = call.broker().servers.current();
+                let alive = info.servers.iter().filter(|server| server.alive);
+                config_resources.extend(alive.map(|server| resource(server.id.to_string())));
+            }
+            _ => {}
+        }
+    }
+    ListConfigResourcesResponse { config_resources, ..Default::default() }
+}
+
+/// Varve has no quotas. `kafka-configs` asks for them before it describes users.
+pub(super) async fn describe_client_quotas(
+    _call: Call,
+    _request: DescribeClientQuotasRequest,
+) -> DescribeClientQuotasResponse {
+    DescribeClientQuotasResponse { entries: Some(Vec::new()), ..Default::default() }
 }
 
 /// Access control is in the policy, which Kafka's tools can neither read nor change.

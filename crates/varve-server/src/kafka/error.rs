@@ -70,6 +70,7 @@ fn code_of_reason(reason: Reason) -> ErrorCode {
         Reason::UnknownMember => ErrorCode::UNKNOWN_MEMBER_ID,
         Reason::StaleMemberEpoch => ErrorCode::FENCED_MEMBER_EPOCH,
         Reason::MemberReplaced => ErrorCode::FENCED_INSTANCE_ID,
+        Reason::UserNotFound => ErrorCode::RESOURCE_NOT_FOUND,
         Reason::ChangeRefused | Reason::Quota => ErrorCode::POLICY_VIOLATION,
         Reason::DiskFull | Reason::DataLoss | Reason::StorageStopped => ErrorCode::KAFKA_STORAGE_ERROR,
         Reason::Unimplemented | Reason::VersionTooOld => ErrorCode::UNSUPPORTED_VERSION,

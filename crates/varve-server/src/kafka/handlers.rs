@@ -6,7 +6,7 @@ use varve_broker::MemoryPermit;
 use varve_kafka::{ApiKey, Request};
 
 use super::connection::{EncodedAnswer, PendingAnswer, decode};
-use super::{Call, configs, consumer_groups, fetch, group_admin, groups, metadata, offsets, topics};
+use super::{Call, configs, consumer_groups, fetch, group_admin, groups, metadata, offsets, topics, users};
 
 /// Declares the function that handles each request.
 macro_rules! handlers {
@@ -45,6 +45,7 @@ macro_rules! handlers {
 
 handlers! {
     Metadata => metadata::describe_topics;
+    DescribeTopicPartitions => metadata::describe_topic_partitions;
     DescribeCluster => metadata::describe_cluster;
     FindCoordinator => metadata::find_coordinators;
     ListOffsets => offsets::list_offsets;
@@ -60,6 +61,10 @@ handlers! {
     DescribeConfigs => configs::describe_configs;
     AlterConfigs => configs::alter_configs;
     IncrementalAlterConfigs => configs::incremental_alter_configs;
+    ListConfigResources => configs::list_config_resources;
+    DescribeClientQuotas => configs::describe_client_quotas;
+    DescribeUserScramCredentials => users::describe_credentials;
+    AlterUserScramCredentials => users::alter_credentials;
     JoinGroup => groups::join_group;
     SyncGroup => groups::sync_group;
     Heartbeat => groups::heartbeat;

@@ -2,6 +2,7 @@
 
 use std::cell::LazyCell;
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::sync::Arc;
 
 use varve_authz::{Action, Object};
@@ -11,8 +12,10 @@ use varve_broker::topics::Topic;
 use varve_controller::NodeState;
 use varve_kafka::{
     ApiKey, ApiVersion, ApiVersionsResponse, Coordinator, DescribeClusterBroker, DescribeClusterRequest,
-    DescribeClusterResponse, ErrorCode, FinalizedFeatureKey, FindCoordinatorRequest, FindCoordinatorResponse,
-    MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataResponseBroker,
+    DescribeClusterResponse, DescribeTopicPartitionsCursor, DescribeTopicPartitionsRequest,
+    DescribeTopicPartitionsResponse, DescribeTopicPartitionsResponsePartition,
+    DescribeTopicPartitionsResponseTopic, ErrorCode, FinalizedFeatureKey, FindCoordinatorRequest,
+    FindCoordinatorResponse, MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataResponseBroker,
     MetadataResponsePartition, MetadataResponseTopic, SupportedFeatureKey,
 };
 use varve_types::{ApiError, NodeId, Reason};
@@ -28,6 +31,9 @@ const GROUP_KEY: i8 = 0;
 
 /// The type of a transactional id's key.
 const TRANSACTION_KEY: i8 = 1;
+
+/// Partitions in one answer to `DescribeTopicPartitions`, as by default in Kafka.
+const PAGE_PARTITIONS_MAX: i32 = 2_000;
 
 /// Answers `ApiVersions`, also in versions that Varve does not know (KIP-511).
 pub(super) fn api_versions(correlation_id: i32, version: i16) -> PendingAnswer {
@@ -125,6 +131,79 @@ pub(super) async fn describe_topics(call: Call, request: MetadataRequest) -> Met
         topics,
         cluster_authorized_operations,
         ..Default::default()
+    }
+}
+
+/// Describes topics as [`describe_topics`] does, in pages that are sorted by name (KIP-966).
+pub(super) async fn describe_topic_partitions(
+    call: Call,
+    request: DescribeTopicPartitionsRequest,
+) -> DescribeTopicPartitionsResponse {
+    let cursor = request.cursor.unwrap_or_default();
+    let mut names: Vec<String> = if request.topics.is_empty() {
+        let (topics, _) = call.broker().list_topics(&call.ctx, "", usize::MAX).await;
+        topics.iter().map(|topic| topic.name.to_string()).collect()
+    } else {
+        distinct(request.topics.into_iter().map(|topic| topic.name).collect(), String::clone)
+    };
+    names.retain(|name| *name >= cursor.topic_name);
+    names.sort_unstable();
+    let find =
+        |name| find_wanted(&call, MetadataRequestTopic { name: Some(name), ..Default::default() }, false);
+    let mut found = serve_items(names, find).await;
+
+    // The numbers of the partitions on this page, for each topic on it.
+    let mut ranges = Vec::new();
+    let mut next_cursor = None;
+    let mut left = request.response_partition_limit.clamp(1, PAGE_PARTITIONS_MAX);
+    for topic in &found {
+        let Ok(topic) = topic else {
+            ranges.push(0..0);
+            continue;
+        };
+        let count = int32(topic.partition_count());
+        let start =
+            if topic.name.as_str() == cursor.topic_name { cursor.partition_index.clamp(0, count) } else { 0 };
+        let end = count.min(start + left);
+        if left > 0 {
+            ranges.push(start..end);
+        }
+        if end < count {
+            let topic_name = topic.name.to_string();
+            next_cursor = Some(DescribeTopicPartitionsCursor { topic_name, partition_index: end });
+            break;
+        }
+        left -= end - start;
+    }
+    found.truncate(ranges.len());
+    let topics = describe_found(&call, found, true).await.into_iter().zip(ranges);
+    let topics = topics.map(|(topic, range)| topic_on_page(topic, &range)).collect();
+    DescribeTopicPartitionsResponse { topics, next_cursor, ..Default::default() }
+}
+
+fn topic_on_page(topic: MetadataResponseTopic, range: &Range<i32>) -> DescribeTopicPartitionsResponseTopic {
+    let partition = |partition: MetadataResponsePartition| DescribeTopicPartitionsResponsePartition {
+        // As in Kafka, also without a leader.
+        error_code: ErrorCode::NONE,
+        partition_index: partition.partition_index,
+        leader_id: partition.leader_id,
+        leader_epoch: partition.leader_epoch,
+        replica_nodes: partition.replica_nodes,
+        isr_nodes: partition.isr_nodes,
+        // Raft needs neither. Java clients fail if they are null.
+        eligible_leader_replicas: Some(Vec::new()),
+        last_known_elr: Some(Vec::new()),
+        offline_replicas: partition.offline_replicas,
+    };
+    let partitions =
+        topic.partitions.into_iter().filter(|partition| range.contains(&partition.partition_index));
+    DescribeTopicPartitionsResponseTopic {
+        error_code: topic.error_code,
+        name: topic.name,
+        topic_id: topic.topic_id,
+        is_internal: topic.is_internal,
+        partitions: partitions.map(partition).collect(),
+        topic_authorized_operations: topic.topic_authorized_operations,
     }
 }
 

@@ -2,8 +2,8 @@
 //!
 //! - `connection`: reads the requests of a connection, and sends the answers in their order.
 //! - `handlers`: finds the handler of a request. The handlers are in the other modules, by subject: `produce`, `fetch`,
-//!   `metadata`, `offsets`, `topics`, `configs`, `groups` (Kafka's classic protocol), `consumer_groups` (KIP-848) and
-//!   `group_admin`.
+//!   `metadata`, `offsets`, `topics`, `configs`, `users`, `groups` (Kafka's classic protocol), `consumer_groups`
+//!   (KIP-848) and `group_admin`.
 //! - `sasl`: identifies clients without a certificate.
 //! - `authorized_operations`: what the policy allows a client, in Kafka's terms.
 //! - `error`: Kafka's error codes for the reasons of Varve's errors.
@@ -26,6 +26,7 @@ mod produce;
 mod sasl;
 mod topic_ids;
 mod topics;
+mod users;
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};

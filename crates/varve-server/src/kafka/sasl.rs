@@ -103,13 +103,16 @@ mod tests {
     use varve_env::Env;
     use varve_env::disk::FaultyDisk;
     use varve_env::net::{BoxStream, Network, TcpNetwork};
-    use varve_kafka::{ApiKey, Frame, Message, MetadataRequest, RequestHeader, ResponseHeader};
+    use varve_kafka::{
+        AlterUserScramCredentialsRequest, ApiKey, CredentialInfo, Frame, Message, MetadataRequest,
+        RequestHeader, ResponseHeader, ScramCredentialDeletion, ScramCredentialUpsertion,
+    };
     use varve_net::{Mux, MuxLimits, NodeCheck, Protocol};
     use varve_telemetry::Telemetry;
     use varve_tls::{ClientTls, ServerTls, ServerTlsSettings, TlsFiles, TlsVersion};
 
     use super::*;
-    use crate::kafka::{KafkaServer, connection, methods};
+    use crate::kafka::{Call, KafkaServer, connection, methods, users};
     use crate::limits::UNREAD_RESPONSE_BYTES_MAX;
     use crate::security::Caller;
     use crate::telemetry::RpcMetrics;
@@ -264,6 +267,70 @@ mod tests {
         }
         let (answer, user) = plain(&mut connect(&node), "bob", "bob").await;
         assert_eq!((answer.error_code, user.as_deref()), (ErrorCode::NONE, Some("bob")));
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn users_are_managed_by_the_requests_of_kafka() {
+        let node = start().await;
+        let server = kafka_server(&node);
+        let client_addr = SocketAddr::from(([127, 0, 0, 1], 1));
+        let call = |subject: &str| {
+            let principal = server.0.access.as_ref().unwrap().principal(&subject.into(), client_addr);
+            Call {
+                server: server.clone(),
+                ctx: RequestContext { principal, may_forward: true, trace: None },
+                method: "kafka/AlterUserScramCredentials",
+                version: 0,
+                client_id: "test".into(),
+                client_addr,
+                disconnected: Arc::default(),
+            }
+        };
+        // The longest salt, as librdkafka chooses it.
+        let salt = [7; 64];
+        let mut salted = vec![0; 64];
+        pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA512, 4097.try_into().unwrap(), &salt, b"new", &mut salted);
+        let set = ScramCredentialUpsertion {
+            name: "bob".to_owned(),
+            mechanism: 2,
+            iterations: 4097,
+            salt: salt.to_vec().into(),
+            salted_password: salted.into(),
+        };
+        for (subject, upsertions, expected) in [
+            ("bob", vec![set.clone()], ErrorCode::CLUSTER_AUTHORIZATION_FAILED),
+            ("alice", vec![set.clone(); 2], ErrorCode::DUPLICATE_RESOURCE),
+            (
+                "alice",
+                vec![ScramCredentialUpsertion { iterations: 1, ..set.clone() }],
+                ErrorCode::UNACCEPTABLE_CREDENTIAL,
+            ),
+            ("alice", vec![set], ErrorCode::NONE),
+        ] {
+            let request = AlterUserScramCredentialsRequest { upsertions, deletions: Vec::new() };
+            assert_eq!(
+                users::alter_credentials(call(subject), request).await.results[0].error_code,
+                expected
+            );
+        }
+        assert_eq!(scram(&mut connect(&node), 512, "bob", "new").await.1.as_deref(), Some("bob"));
+        assert_eq!(plain(&mut connect(&node), "bob", "new").await.1.as_deref(), Some("bob"));
+        assert_eq!(scram(&mut connect(&node), 256, "bob", "bob").await.1, None, "the old password is gone");
+
+        let describe = |subject| users::describe_credentials(call(subject), Default::default());
+        assert_eq!(describe("bob").await.error_code, ErrorCode::CLUSTER_AUTHORIZATION_FAILED);
+        let described = describe("alice").await.results;
+        assert_eq!(described[0].credential_infos.len(), 2);
+        assert_eq!(described[1].credential_infos, [CredentialInfo { mechanism: 2, iterations: 4097 }]);
+        for expected in [ErrorCode::NONE, ErrorCode::RESOURCE_NOT_FOUND] {
+            let deletions = vec![ScramCredentialDeletion { name: "bob".to_owned(), mechanism: 2 }];
+            let request = AlterUserScramCredentialsRequest { upsertions: Vec::new(), deletions };
+            assert_eq!(
+                users::alter_credentials(call("alice"), request).await.results[0].error_code,
+                expected
+            );
+        }
+        assert_eq!(describe("alice").await.results.len(), 1);
     }
 
     #[tokio::test(flavor = "multi_thread")]

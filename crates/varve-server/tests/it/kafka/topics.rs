@@ -6,10 +6,12 @@ use varve_kafka::{
     AlterConfigsRequest, AlterConfigsResource, AlterableConfig, ApiKey, CreatableTopic, CreatableTopicResult,
     CreatePartitionsRequest, CreatePartitionsTopic, CreateTopicsRequest, DeleteRecordsPartition,
     DeleteRecordsRequest, DeleteRecordsTopic, DeleteTopicsRequest, DescribeConfigsRequest,
-    DescribeConfigsResource, ElectLeadersRequest, ElectLeadersTopic, ErrorCode,
-    IncrementalAlterConfigsRequest, IncrementalAlterConfigsResource, IncrementalAlterableConfig,
-    MetadataRequest, MetadataRequestTopic,
+    DescribeConfigsResource, DescribeTopicPartitionsRequest, DescribeTopicPartitionsRequestTopic,
+    ElectLeadersRequest, ElectLeadersTopic, ErrorCode, IncrementalAlterConfigsRequest,
+    IncrementalAlterConfigsResource, IncrementalAlterableConfig, ListConfigResourcesRequest, MetadataRequest,
+    MetadataRequestTopic,
 };
+use varve_storage::PartitionConfig;
 use varve_types::{BatchBuilder, Compression, Timestamp};
 
 use super::{KafkaClient, append, append_bytes, create_topic, start};
@@ -308,7 +310,8 @@ async fn only_settings_that_were_set_look_changed() {
     let disk = FaultyDisk::new(1);
     let mut config = config();
     config.rack = "west".to_owned();
-    config.topics.retention_ms = Some(60_000);
+    config.retention_ms = Some(60_000);
+    config.segment_bytes = PartitionConfig::default().segment_bytes;
     let node = TestNode::start_in(env_on(&disk), disk, config).await;
     let mut client = KafkaClient::connect(node.node.rpc_addr()).await;
     create_topic(&mut client, 1, &[("retention.bytes", "0"), ("max.message.bytes", "10485760")]).await;
@@ -350,4 +353,50 @@ async fn topic_that_a_request_names_twice_is_not_changed() {
     let deleted = client.receive::<DeleteTopicsRequest>(5).await;
     assert_eq!(deleted.responses[0].error_code, ErrorCode::INVALID_REQUEST);
     until_topics(&node, 1, 1).await;
+}
+
+#[tokio::test]
+async fn partitions_are_described_in_pages() {
+    let (_node, mut client) = start().await;
+    let topic = |(name, num_partitions): (&str, i32)| CreatableTopic {
+        name: name.to_owned(),
+        num_partitions,
+        replication_factor: -1,
+        ..Default::default()
+    };
+    let topics = [("a", 3), ("b", 1), ("d", 1)].map(topic).to_vec();
+    client.ask(CreateTopicsRequest { topics, ..Default::default() }).await;
+    for (names, expected) in [
+        (vec![], vec!["a[0, 1]", "a[2] b[0]", "d[0]"]),
+        (vec!["d", "c", "a"], vec!["a[0, 1]", "a[2] c[] d[0]"]),
+    ] {
+        let topic = |name: &str| DescribeTopicPartitionsRequestTopic { name: name.to_owned() };
+        let topics = names.into_iter().map(topic).collect();
+        let mut request =
+            DescribeTopicPartitionsRequest { topics, response_partition_limit: 2, cursor: None };
+        for expected in expected {
+            let page = client.ask(request.clone()).await;
+            let mut described = Vec::new();
+            for topic in page.topics {
+                let numbers: Vec<i32> =
+                    topic.partitions.iter().map(|partition| partition.partition_index).collect();
+                assert_eq!(topic.error_code == ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, numbers.is_empty());
+                assert_eq!(topic.topic_authorized_operations > 0, !numbers.is_empty());
+                described.push(format!("{}{numbers:?}", topic.name.unwrap()));
+            }
+            assert_eq!(described.join(" "), expected);
+            request.cursor = page.next_cursor;
+        }
+        assert_eq!(request.cursor, None);
+    }
+}
+
+#[tokio::test]
+async fn topics_and_servers_are_listed_as_resources_with_settings() {
+    let (_node, mut client) = start().await;
+    create_topic(&mut client, 1, &[]).await;
+    for (resource_types, expected) in [(vec![], vec![TOPIC, "1", "1"]), (vec![2, 32], vec![TOPIC])] {
+        let listed = client.ask(ListConfigResourcesRequest { resource_types }).await.config_resources;
+        assert!(listed.iter().map(|resource| &resource.resource_name).eq(expected), "{listed:?}");
+    }
 }
