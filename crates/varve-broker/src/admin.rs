@@ -20,7 +20,7 @@ use crate::error::{group_error, metadata_error, node_not_found, timed_out, unexp
 use crate::fetch::refresh_high_watermark;
 use crate::forward::{PeerRequest, ReplicaReport, ReplicaSize};
 use crate::limits::{CHANGE_TIMEOUT, REPORT_TIMEOUT, REPORTS_AT_ONCE, TRANSFER_TIMEOUT};
-use crate::replicas::serves_clients;
+use crate::replicas::{serves_clients, transfer_if_fit};
 use crate::route::{Route, Router};
 use crate::topics::{Replica, Topic, TopicPartition};
 
@@ -103,7 +103,7 @@ impl Broker {
     /// The caller must have authorized the request.
     ///
     /// # Errors
-    /// If there is no leader at present, or no such replica.
+    /// If there is no leader at present, or no such replica that is fit to lead.
     #[boxed]
     pub async fn transfer_leadership(
         &self,
@@ -322,30 +322,35 @@ impl Broker {
             Some(Replica::Open(replica)) => replica,
             _ => return Err(group_error(GroupError::NotLeader { leader: None })),
         };
-        let to = self.successor(&replica.members().map_err(group_error)?, to)?;
-        replica.transfer_leadership(to).await.map_err(group_error)?;
-        self.wait_for_leader(to, || replica.progress().leader).await
+        let candidates = self.candidates(&replica.members().map_err(group_error)?, to)?;
+        let mut refusal =
+            refused("no other live replica can lead: start a server that has one, or add a replica");
+        for node in candidates {
+            let asked = match node == self.view.this() {
+                true => replica.transfer_leadership(node).await,
+                false => transfer_if_fit(&self.forwarder, partition, replica, node).await,
+            };
+            match asked {
+                Ok(()) => return self.wait_for_leader(node, || replica.progress().leader).await,
+                Err(error) => refusal = group_error(error),
+            }
+        }
+        Err(refusal)
     }
 
-    /// The voter that will lead: the requested one, or any other that is alive.
-    fn successor(&self, members: &GroupMembers, requested: Option<NodeId>) -> Result<NodeId, ApiError> {
+    /// The voters to ask to lead, the best first: the requested one, or all others that are alive.
+    fn candidates(&self, members: &GroupMembers, requested: Option<NodeId>) -> Result<Vec<NodeId>, ApiError> {
         let refuse = |message: String| Err(refused(message));
         match requested {
             Some(node) if self.view.full_disks().contains(&node) => refuse(format!(
                 "the disk of node {node} is full, or was a moment ago: free space there, or choose another replica"
             )),
-            Some(node) if members.voters.contains(&node) => Ok(node),
+            Some(node) if members.voters.contains(&node) => Ok(vec![node]),
             Some(node) => {
                 let voters = members.voters.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
                 refuse(format!("node {node} is not a voter: choose one of {voters}"))
             }
-            None => match self.successors(members).into_iter().next() {
-                Some(node) => Ok(node),
-                None => refuse(
-                    "no other live replica can lead: start a server that has one, or add a replica"
-                        .to_owned(),
-                ),
-            },
+            None => Ok(self.successors(members)),
         }
     }
 

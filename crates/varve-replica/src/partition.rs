@@ -501,8 +501,8 @@ impl Partition {
         self.shared.replica.group()?.change_voters(voters).await
     }
 
-    /// Asks another voter to become the leader and returns at once; [`Partition::follow`] shows the result. `None`
-    /// chooses the reachable voter with the most entries. Does nothing if `to` is this node.
+    /// Asks another voter to become the leader, once it has the committed entries; [`Partition::follow`] shows the
+    /// result. `None` chooses the reachable voter with the most entries. Does nothing if `to` is this node.
     ///
     /// # Errors
     /// As for [`Partition::add_learner`]. Rejected if `to` is no voter, does not respond, or lags far behind.

@@ -61,11 +61,6 @@ const TRANSFERS_MAX: usize = 4;
 /// The pause before another attempt to transfer leadership away from a full disk.
 const FULL_DISK_RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// How long a preferred replica may take to get all present entries before it is asked to lead, and how often this is
-/// checked.
-const CATCH_UP_TIME_MAX: Duration = Duration::from_millis(250);
-const CATCH_UP_CHECK_PAUSE: Duration = Duration::from_millis(10);
-
 /// Manages the partitions that this node leads. Returns when the node stops.
 pub(crate) async fn manage_memberships(
     view: ClusterView,
@@ -337,9 +332,9 @@ impl MembershipManager {
         (copy.since.elapsed() >= STALLED_COPY_TIME).then_some(placement.stalled.unwrap_or(node))
     }
 
-    /// Asks the successors one after another to lead, until one accepts. Skips nodes that do not serve clients. Unless
-    /// the transfer is urgent, also skips nodes that cannot send heartbeats and entries to this one, and replicas that
-    /// lag or are damaged. `available` has the answers of the nodes that were already asked in this round.
+    /// Asks the successors one after another to lead, until one accepts. Skips nodes that do not serve clients, and
+    /// replicas that lag. Unless the transfer is urgent, also skips nodes that cannot send heartbeats and entries to this
+    /// one, and damaged replicas. `available` has the answers of the nodes that were already asked in this round.
     async fn transfer(
         &mut self,
         id: PartitionId,
@@ -361,10 +356,14 @@ impl MembershipManager {
                 }
             };
             available.insert(*successor, is_available);
-            if !is_available || !(is_urgent || can_lead(&self.forwarder, id, partition, *successor).await) {
+            if !is_available {
                 continue;
             }
-            match partition.transfer_leadership(*successor).await {
+            let transferred = match is_urgent {
+                true => partition.transfer_leadership(*successor).await,
+                false => transfer_if_fit(&self.forwarder, id, partition, *successor).await,
+            };
+            match transferred {
                 Ok(()) => return,
                 Err(error) => {
                     tracing::debug!(partition_id = %id, %successor, %error, "leadership was not transferred");
@@ -420,26 +419,20 @@ pub(crate) async fn serves_clients(forwarder: &Forwarder, node: NodeId) -> bool 
     forwarder.try_read::<Vec<ReplicaReport>>(node, &request).await.is_some()
 }
 
-/// Whether a follower is fit to lead. One that lags or is damaged would soon lose the leadership again.
-async fn can_lead(forwarder: &Forwarder, id: PartitionId, partition: &Partition, follower: NodeId) -> bool {
-    keeps_up(partition, follower).await
-        && forwarder.describe_replica(follower, id).await.is_none_or(|report| !report.has_failed)
-}
-
-/// Whether a follower soon has all entries that the log has now. Until then, the partition would have no leader. If the
-/// disk of the follower is too slow for the load, it would also soon lose its leadership again.
-async fn keeps_up(partition: &Partition, follower: NodeId) -> bool {
-    let end = partition.status().last.map(|last| last.index);
-    let lags = || {
-        let followers = partition.followers().unwrap_or_default();
-        followers.get(&follower).is_some_and(|state| state.matched < end)
+/// Asks a follower to lead, unless its node is still starting, or its replica lags or is damaged.
+pub(crate) async fn transfer_if_fit(
+    forwarder: &Forwarder,
+    id: PartitionId,
+    partition: &Partition,
+    follower: NodeId,
+) -> Result<(), GroupError> {
+    let reason = match forwarder.describe_replica(follower, id).await {
+        None => format!("node {follower} does not answer: wait until it has started"),
+        // It would hand over the leadership again.
+        Some(report) if report.has_failed => format!("the replica on node {follower} is damaged"),
+        Some(_) => return partition.transfer_leadership(follower).await,
     };
-    let caught_up = async {
-        while lags() {
-            sleep(CATCH_UP_CHECK_PAUSE).await;
-        }
-    };
-    timeout(CATCH_UP_TIME_MAX, caught_up).await.is_ok()
+    Err(GroupError::Refused { reason })
 }
 
 /// Whether the group has two members and a leader, so both participate. If one of them is damaged, the controller lets
@@ -651,15 +644,15 @@ mod tests {
         assert!(led.begins_change(led.followers.clone(), &all, &[]));
     }
 
-    /// Its disk may be slower than those of the others.
+    /// It lacks only one entry, but that may take long to copy.
     #[tokio::test]
     async fn lagging_replica_is_not_asked_to_lead() {
-        let mut led = Led::start().await;
+        let led = Led::start().await;
         let lagging = led.followers[0];
         led.cluster.network.cut(led.this(), lagging);
         led.produce().await;
-        let mut available = BTreeMap::from([(lagging, true)]);
-        led.manager.transfer(led.id, &led.replica, &[lagging], false, &mut available).await;
+        let refused = within(led.replica.transfer_leadership(lagging)).await;
+        assert!(matches!(refused, Err(GroupError::Refused { .. })), "{refused:?}");
         led.produce().await;
     }
 

@@ -18,7 +18,7 @@ pub use retention::run_storage_ticks;
 
 pub(crate) use catch_up::{catch_up, learn_high_watermarks};
 pub(crate) use lag::follower_lags;
-pub(crate) use membership::{manage_memberships, serves_clients};
+pub(crate) use membership::{manage_memberships, serves_clients, transfer_if_fit};
 pub(crate) use reconciler::Reconciler;
 pub(crate) use retention::apply_retention;
 pub(crate) use store::ReplicaStore;

@@ -24,9 +24,9 @@ use tokio::time::Instant;
 use varve_storage::{Entry, LogId, PartitionLog, StoredMembership, Vote, VoteStore};
 use varve_types::{Index, NodeId, Term};
 
-/// Maximum number of entries that a voter may lack if leadership is transferred to it: no records are accepted until it
-/// has them.
-const TRANSFER_LAG_MAX: u64 = 1024;
+/// How long a voter may take to get the entries that are committed, before leadership is transferred to it. A number of
+/// entries would not tell how long the transfer takes: an entry can have megabytes, and a disk can be slow.
+const TRANSFER_LAG_MAX: Duration = Duration::from_millis(250);
 /// How long a former leader waits for the outcome of a membership change.
 const OUTCOME_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -62,29 +62,34 @@ impl Group {
         followers
     }
 
-    /// Makes another voter the leader: `to`, or the reachable voter with the most entries.
+    /// Makes another voter the leader: `to`, or the reachable voter with the most entries. No entries are accepted until
+    /// that voter has the whole log, so it must first show that it keeps up.
     pub(crate) async fn transfer_leadership(&self, to: Option<NodeId>) -> Result<(), GroupError> {
         let term = self.require_leadership()?;
         if to == Some(self.node()) {
             return Ok(());
         }
         let voters = self.members().voters;
-        let followers = self.followers();
-        let is_eligible = |node: NodeId, state: &FollowerState| {
+        let is_eligible = |(node, state): &(NodeId, FollowerState)| {
             let answers = state.silent_for.is_some_and(|silent| silent < self.timing.quorum_loss_max());
-            voters.contains(&node) && answers && state.lag_entries <= TRANSFER_LAG_MAX
+            to.is_none_or(|to| to == *node) && voters.contains(node) && answers
         };
-        let eligible = followers.iter().filter(|(node, state)| is_eligible(**node, state));
-        let to = match to {
-            Some(to) => eligible.map(|(node, _)| *node).find(|node| *node == to),
-            None => eligible.min_by_key(|(_, state)| state.lag_entries).map(|(node, _)| *node),
+        let eligible = self.followers().into_iter().filter(is_eligible);
+        let Some((to, _)) = eligible.min_by_key(|(_, state)| state.lag_entries) else {
+            let reason = "the new leader must be a voter that responds".to_owned();
+            return Err(GroupError::Refused { reason });
         };
-        let rejected = || GroupError::Refused {
-            reason: format!(
-                "the new leader must be a voter that responds and lacks at most {TRANSFER_LAG_MAX} entries"
-            ),
+        // Not the end of the log: a majority has the committed entries, so even on slow disks one voter passes at once.
+        let committed = self.state().borrow().next_index.prev();
+        let Ok(matched) = tokio::time::timeout(TRANSFER_LAG_MAX, self.wait_matched(to, committed)).await
+        else {
+            let reason = format!("the replica on node {to} is too far behind: wait until it has caught up");
+            return Err(GroupError::Refused { reason });
         };
-        let to = to.ok_or_else(rejected)?;
+        matched?;
+        if self.leading() != Some(term) {
+            return Err(self.leadership_error());
+        }
         self.idle_heartbeats().stop(term);
         self.raft().trigger().transfer_leader(to.get()).await.map_err(|_| GroupError::Stopped)
     }

@@ -209,8 +209,13 @@ async fn try_elect_leader(call: &Call, topic: &str, partition: i32) -> Result<()
         let message = "the preferred replica leads already".to_owned();
         return Err(KafkaError { code: ErrorCode::ELECTION_NOT_NEEDED, message, reason: None });
     }
-    broker.transfer_leadership(&call.ctx, Some(&target), preferred).await?;
-    Ok(())
+    match broker.transfer_leadership(&call.ctx, Some(&target), preferred).await {
+        Ok(_) => Ok(()),
+        Err(error) if error.reason == Reason::ChangeRefused => {
+            Err(KafkaError { code: ErrorCode::PREFERRED_LEADER_NOT_AVAILABLE, ..error.into() })
+        }
+        Err(error) => Err(error.into()),
+    }
 }
 
 /// Describes the replicas on this node. Clients ask every node.

@@ -10,7 +10,7 @@ use varve_api::status::from_status;
 use varve_api::v1;
 use varve_api::v1::cluster_service_client::ClusterServiceClient;
 use varve_api::v1::log_service_client::LogServiceClient;
-use varve_env::disk::{CrashMode, FaultyDisk};
+use varve_env::disk::{CrashMode, FaultyDisk, OpKind};
 use varve_gossip::{MemoryNetwork, Tags};
 use varve_server::{ClusterError, Discovery, FatalError, Node, NodeConfig, StartError};
 use varve_types::{Reason, meta};
@@ -416,6 +416,23 @@ async fn one_of_two_clusters_created_at_the_same_time_remains() {
     let mut log = LogServiceClient::new(connect(&remaining).await);
     within(log.produce(values(&["kept"]))).await.expect("the other cluster serves");
     assert!(remaining.failed().now_or_never().is_none());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn leadership_is_not_transferred_to_a_replica_that_lags() {
+    let cluster = TestCluster::start(3).await;
+    cluster.create(3).await;
+    cluster.transfer(TOPIC, 0, 3).await;
+    // Node 1 is the first choice, and still answers heartbeats.
+    let blocked = cluster.disks[&1].block(OpKind::Write);
+    cluster.produce(3, "not on node 1").await;
+    let mut admin = cluster.member(3).cluster.clone();
+    let request = |to| v1::TransferLeadershipRequest { topic: TOPIC.to_owned(), to, ..Default::default() };
+    let error = refused(within(admin.transfer_leadership(request(Some(1)))).await, Reason::ChangeRefused);
+    assert!(!error.message.contains("was asked to lead"), "{error}");
+    let led = within(admin.transfer_leadership(request(None))).await.expect("another replica leads");
+    assert_eq!(led.get_ref().leader, 2);
+    drop(blocked);
 }
 
 /// A follower may lag behind, and a node without a replica has no data.
