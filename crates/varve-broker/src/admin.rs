@@ -251,7 +251,7 @@ impl Broker {
         }
         if let Some(leader) = leader() {
             return refuse(format!(
-                "node {leader} leads the partition: transfer its leadership without accepting data loss"
+                "node {leader} leads the partition: it needs no recovery, and its leadership can be transferred"
             ));
         }
         let placement = self.view.state().placement(partition).cloned().unwrap_or_default();

@@ -38,8 +38,7 @@ const TRANSFER_EXAMPLES: &str = "\
 Examples:
   varve cluster transfer-leadership events 0
   varve cluster transfer-leadership events 0 --to node-2
-  varve cluster transfer-leadership --controller --to 3
-  varve cluster transfer-leadership --all --accept-data-loss      after the loss of a majority";
+  varve cluster transfer-leadership --controller --to 3";
 const TRANSFER_NOTES: &str = "\
 With --to, the server also becomes the preferred leader of the partition. Without it, the leadership returns to the preferred \
 leader after 15 seconds.";
@@ -54,6 +53,15 @@ continues alone: it exits, and leads the controller after its next start. If you
 names the right one.
 
 Switch off the lost servers first. A server that you merely cannot reach is not lost.";
+
+const RECOVER_PARTITION_EXAMPLES: &str = "\
+Examples:
+  varve cluster recover-partition --all --accept-data-loss
+  varve cluster recover-partition events 0 --to node-3 --accept-data-loss
+  varve cluster recover-partition events 0 --recreate --accept-data-loss     if no replica is intact";
+const RECOVER_PARTITION_NOTES: &str = "\
+For a partition without a leader. It continues with one replica, which is then copied to other servers. New records get the offsets \
+of lost ones, so stop the consumers of the topic first, and reset their offsets afterwards.";
 
 const DECOMMISSION_EXAMPLES: &str = "\
 Examples:
@@ -91,6 +99,8 @@ pub(crate) enum ClusterCommand {
     TransferLeadership(TransferArgs),
     /// Let the controller continue after most of its voters were lost for good
     Recover(RecoverArgs),
+    /// Let a partition continue after most of its replicas were lost for good
+    RecoverPartition(RecoverPartitionArgs),
     /// Move all replicas away from a server, and remove it from the cluster
     Decommission(DecommissionArgs),
     /// Keep the replicas of a server in place during planned work
@@ -129,11 +139,11 @@ pub(crate) struct MembersArgs {
 #[command(before_help = TRANSFER_EXAMPLES, after_help = TRANSFER_NOTES)]
 pub(crate) struct TransferArgs {
     /// Topic
-    #[arg(value_parser = topic_name, required_unless_present_any = ["controller", "all"], requires = "partition")]
+    #[arg(value_parser = topic_name, required_unless_present = "controller", requires = "partition")]
     #[arg(add = completion::topics())]
     topic: Option<TopicName>,
     /// Partition
-    #[arg(required_unless_present_any = ["controller", "all"], value_parser = number_from(0_u32))]
+    #[arg(required_unless_present = "controller", value_parser = number_from(0_u32))]
     partition: Option<u32>,
     /// Transfer the leadership of the controller
     #[arg(long, conflicts_with_all = ["topic", "partition"])]
@@ -141,16 +151,6 @@ pub(crate) struct TransferArgs {
     /// Id or name of the new leader [default: any up-to-date replica]
     #[arg(long, value_name = "SERVER", add = completion::servers())]
     to: Option<ServerRef>,
-    /// After the loss of a majority, continue with the replica on --to, or else with the newest one. Records that only
-    /// other replicas have are lost
-    #[arg(long, conflicts_with = "controller")]
-    accept_data_loss: bool,
-    /// Apply --accept-data-loss to every partition without a leader
-    #[arg(long, requires = "accept_data_loss", conflicts_with_all = ["topic", "partition", "controller", "to"])]
-    all: bool,
-    /// If no replica is intact, start the partition again without records
-    #[arg(long, requires = "accept_data_loss", conflicts_with = "to")]
-    recreate: bool,
     #[command(flatten)]
     connect: ConnectArgs,
 }
@@ -164,6 +164,33 @@ pub(crate) struct RecoverArgs {
     lost: Vec<u64>,
     /// Continue; changes that only lost servers have are lost. Without this flag, the command changes nothing
     #[arg(long)]
+    accept_data_loss: bool,
+    #[command(flatten)]
+    connect: ConnectArgs,
+}
+
+/// Arguments of `cluster recover-partition`.
+#[derive(Debug, Args)]
+#[command(before_help = RECOVER_PARTITION_EXAMPLES, after_help = RECOVER_PARTITION_NOTES)]
+pub(crate) struct RecoverPartitionArgs {
+    /// Topic
+    #[arg(value_parser = topic_name, required_unless_present = "all", requires = "partition")]
+    #[arg(add = completion::topics())]
+    topic: Option<TopicName>,
+    /// Partition
+    #[arg(required_unless_present = "all", value_parser = number_from(0_u32))]
+    partition: Option<u32>,
+    /// Recover every partition without a leader
+    #[arg(long, conflicts_with_all = ["topic", "partition", "to"])]
+    all: bool,
+    /// Id or name of the server whose replica continues [default: the newest intact replica]
+    #[arg(long, value_name = "SERVER", add = completion::servers())]
+    to: Option<ServerRef>,
+    /// If no replica is intact, start the partition again without records
+    #[arg(long, conflicts_with = "to")]
+    recreate: bool,
+    /// Confirm that records which only other replicas have are lost
+    #[arg(long, required = true)]
     accept_data_loss: bool,
     #[command(flatten)]
     connect: ConnectArgs,
@@ -222,6 +249,7 @@ pub(crate) async fn run(command: ClusterCommand, verbosity: Verbosity) -> Result
         ClusterCommand::Health(args) => health::run(args).await,
         ClusterCommand::TransferLeadership(args) => transfer_leadership(args, verbosity).await,
         ClusterCommand::Recover(args) => recover(args, verbosity).await,
+        ClusterCommand::RecoverPartition(args) => recover_partition(args, verbosity).await,
         ClusterCommand::Decommission(args) => decommission(args, verbosity).await,
         ClusterCommand::Maintenance(args) => maintenance(args, verbosity).await,
         ClusterCommand::Init(args) => init(args, verbosity).await,
@@ -503,9 +531,6 @@ impl<'a> Member<'a> {
 
 async fn transfer_leadership(args: TransferArgs, verbosity: Verbosity) -> Result<(), Failure> {
     let connection = Connection::open(&args.connect).await?;
-    if args.all {
-        return recover_all(&connection, args.recreate, verbosity).await;
-    }
     let to = match &args.to {
         Some(server) => Some(NodeId::new(server.find(&connection).await?.id)),
         None => None,
@@ -514,12 +539,7 @@ async fn transfer_leadership(args: TransferArgs, verbosity: Verbosity) -> Result
     let (group, leader) = match (&args.topic, args.partition) {
         (Some(topic), Some(partition)) => {
             let group = format!("{topic}/{partition}");
-            let transferred = if args.accept_data_loss {
-                client.recover_partition(topic.as_str(), partition, to, args.recreate).await
-            } else {
-                client.transfer_leadership(topic.as_str(), partition, to).await
-            };
-            match transferred {
+            match client.transfer_leadership(topic.as_str(), partition, to).await {
                 Ok(leader) => (group, leader),
                 Err(error) => {
                     let action = format!("transfer the leadership of {group}");
@@ -533,10 +553,31 @@ async fn transfer_leadership(args: TransferArgs, verbosity: Verbosity) -> Result
             ("the controller".to_owned(), leader.map_err(failure)?)
         }
     };
-    // Only for the name of the leader: the transfer has succeeded.
+    print_leader(&connection, leader, &group, verbosity).await;
+    Ok(())
+}
+
+async fn recover_partition(args: RecoverPartitionArgs, verbosity: Verbosity) -> Result<(), Failure> {
+    let connection = Connection::open(&args.connect).await?;
+    let (Some(topic), Some(partition)) = (&args.topic, args.partition) else {
+        return recover_all(&connection, args.recreate, verbosity).await;
+    };
+    let to = match &args.to {
+        Some(server) => Some(NodeId::new(server.find(&connection).await?.id)),
+        None => None,
+    };
+    let group = format!("{topic}/{partition}");
+    match connection.client.recover_partition(topic.as_str(), partition, to, args.recreate).await {
+        Ok(leader) => print_leader(&connection, leader, &group, verbosity).await,
+        Err(error) => return Err(connection.topic_failure(format!("recover {group}"), topic, &error).await),
+    }
+    Ok(())
+}
+
+async fn print_leader(connection: &Connection, leader: NodeId, group: &str, verbosity: Verbosity) {
+    // Only for the name of the leader: the command has succeeded.
     let servers = connection.servers().await.unwrap_or_default();
     verbosity.status(&format!("{} now leads {group}", label_of_id(&servers, leader)));
-    Ok(())
 }
 
 /// Lets each partition without a leader continue with its newest replica.

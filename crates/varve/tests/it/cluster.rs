@@ -389,7 +389,7 @@ fn leadership_is_transferred_to_the_given_server() {
     let dev = Dev::start(home.path(), &[]);
     dev.run(&["topic", "create", "events", "--replication-factor", "3"]).ok();
     dev.run(&["cluster", "health", "--wait"]).ok();
-    let all = dev.run(&["cluster", "transfer-leadership", "--all", "--accept-data-loss"]).ok();
+    let all = dev.run(&["cluster", "recover-partition", "--all", "--accept-data-loss"]).ok();
     assert!(all.stderr.contains("0 partitions continued"), "{}", all.stderr);
     let members = dev.json(&["cluster", "members"]);
     for name in ["node-1", "node-2", "node-3"] {
@@ -401,7 +401,7 @@ fn leadership_is_transferred_to_the_given_server() {
             dev.json(&["topic", "describe", "events"])["partitions"][0]["replicas"][0] == member["id"]
         });
         // The leader has everything, so nothing is lost.
-        let recover = ["cluster", "transfer-leadership", "events", "0", "--accept-data-loss", "--to", name];
+        let recover = ["cluster", "recover-partition", "events", "0", "--accept-data-loss", "--to", name];
         dev.run(&recover).ok();
         let moved = dev.run(&["cluster", "transfer-leadership", "--controller", "--to", name]).ok();
         assert!(moved.stderr.contains(&format!("({name}) now leads the controller")), "{}", moved.stderr);
@@ -415,7 +415,7 @@ fn leadership_is_transferred_to_the_given_server() {
 
 /// The last leader still runs, and the server that answers has no replica.
 #[test]
-fn transfer_of_all_finds_a_partition_that_has_lost_its_majority() {
+fn recovery_of_all_finds_a_partition_that_has_lost_its_majority() {
     let home = tempfile::tempdir().unwrap();
     let dev = Dev::start(home.path(), &[]);
     dev.run(&["topic", "create", "events", "--replication-factor", "2"]).ok();
@@ -430,8 +430,7 @@ fn transfer_of_all_finds_a_partition_that_has_lost_its_majority() {
     dev.kill(follower["name"].as_str().unwrap());
     // The leader notices only after some time that it has lost the other replica.
     wait_until("the partition is found", || {
-        let all =
-            ["cluster", "transfer-leadership", "--all", "--accept-data-loss", "--server", other.as_str()];
+        let all = ["cluster", "recover-partition", "--all", "--accept-data-loss", "--server", other.as_str()];
         let recovered = dev.run(&all);
         recovered.code == Some(9) && recovered.stderr.contains("events/0 still has no leader: ")
     });
