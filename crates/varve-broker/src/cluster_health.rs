@@ -112,7 +112,9 @@ impl Broker {
             silent: &silent,
             missing_voters,
         };
-        let problems = input.problems(controller_leader);
+        let mut problems = self.view.gossip.other_clusters(&self.view.identity.cluster_id);
+        problems.extend(input.problems(controller_leader));
+        problems.truncate(LISTED_MAX);
         let mut warnings = warnings(&state, self.view.metadata.append_time());
         warnings.extend(filled_shards(&reports, SHARD_PERCENT_WARNING..100));
         ClusterHealth { summary, controller_leader, reports, problems, warnings }
@@ -236,7 +238,6 @@ impl HealthInput<'_> {
         problems.extend(partitions(&summary.under_replicated, one, many));
         problems.extend(self.lagging());
         problems.extend(filled_shards(self.reports, 100..));
-        problems.truncate(LISTED_MAX);
         problems
     }
 

@@ -106,7 +106,7 @@ pub enum StartError {
         /// The data directory.
         dir: PathBuf,
     },
-    /// The node failed during its start, or it had given up its cluster before.
+    /// The node failed during its start.
     #[error(transparent)]
     Fatal(FatalError),
     /// The port could not be opened.
@@ -170,17 +170,6 @@ pub enum FatalError {
         identity: NodeIdentity,
         /// The address of the other server.
         addr: String,
-    },
-    /// The node has created a cluster although there is one. It cannot start again with this data directory.
-    #[error(
-        "{identity} has created a cluster of its own, although the nodes that it found by gossip belong to cluster {other}: start with an \
-         empty data directory, without bootstrap to join them, or with another gossip key for a separate cluster"
-    )]
-    SecondCluster {
-        /// The node.
-        identity: NodeIdentity,
-        /// The other cluster.
-        other: String,
     },
 }
 

@@ -127,11 +127,10 @@ impl Node {
                     .await?
             }
         };
-        let NodeFile { identity, peers: known_peers, .. } = node_file;
-        let is_new_cluster = is_first_start && identity.node_id == FOUNDER;
+        let NodeFile { identity, peers: known_peers } = node_file;
         front.gate.set_has_cluster();
         // A new cluster is announced at once, so that no other node creates one too.
-        if is_new_cluster {
+        if is_first_start && identity.node_id == FOUNDER {
             tasks.spawn(announce(members.clone(), identity.clone()).boxed());
         }
 
@@ -197,7 +196,6 @@ impl Node {
                 storage.clone(),
                 client,
                 front.health.clone(),
-                is_new_cluster,
                 failure.clone(),
             )
             .boxed(),
@@ -497,9 +495,6 @@ async fn read_node_file(
     if let Some(bytes) = storage.node_file() {
         let file = NodeFile::decode(&bytes).filter(|file| file.identity.cluster_bytes().is_some());
         let file = file.ok_or_else(|| StartError::IdentityUnknown { dir: dir() })?;
-        if let Some(other) = file.given_up_for {
-            return Err(StartError::Fatal(FatalError::SecondCluster { identity: file.identity, other }));
-        }
         let registered = &file.identity.name;
         // The other nodes would reject the certificate, because they know the node by its former name.
         if *registered != config.node_name && config.security.is_some() {
@@ -704,48 +699,30 @@ async fn watch_metadata(
     failure.report(if is_quarantined { FatalError::MetadataDamaged } else { FatalError::Metadata });
 }
 
-/// Ends the node when it no longer belongs to its cluster, or has created one beside another.
+/// Ends the node when it no longer belongs to its cluster.
 async fn watch_membership(
     broker: Arc<Broker>,
     storage: Storage,
     client: Arc<dyn ClusterClient>,
     health: NodeHealth,
-    is_new_cluster: bool,
     failure: FailureSignal,
 ) {
     let view = &broker.view;
     let identity = view.identity.clone();
-    let error = tokio::select! {
-        removal = cluster::wait_for_removal(view, &*client) => match removal {
-            Removal::Decommissioned => FatalError::Decommissioned { identity },
-            Removal::Removed => FatalError::Removed { identity },
-            Removal::InUse(addr) => FatalError::IdentityInUse { identity, addr },
-        },
-        other = cluster::wait_for_other_cluster(view, is_new_cluster) => {
-            FatalError::SecondCluster { identity, other }
-        }
+    let error = match cluster::wait_for_removal(view, &*client).await {
+        Removal::Decommissioned => FatalError::Decommissioned { identity },
+        Removal::Removed => FatalError::Removed { identity },
+        Removal::InUse(addr) => FatalError::IdentityInUse { identity, addr },
     };
     // The other nodes refuse requests of this one from now on, and leaving gossip takes some seconds. Clients should use
     // another node in the meantime.
     health.set_stopping();
     broker.shutdown.begin();
-    match &error {
-        FatalError::SecondCluster { identity, other } => {
-            // Otherwise the next start would keep the cluster if it has topics, because it would no longer count as new.
-            // The address book does not replace the file: it only writes changes of other nodes, and there are none.
-            let file = NodeFile { given_up_for: Some(other.clone()), ..NodeFile::new(identity.clone()) };
-            let written = broker.env.blocking.run(move || storage.set_node_file(file.encode())).await;
-            if let Err(error) = written {
-                tracing::error!(%error, "cannot save that this node's cluster was given up: do not start the node again");
-            }
-        }
-        FatalError::IdentityInUse { .. } => {
-            set_identity_aside(&broker.env, &storage).await;
-            // Without leaving gossip, where the other server may have the same name.
-            return failure.report(error);
-        }
-        _ => {}
+    if matches!(error, FatalError::IdentityInUse { .. }) {
+        // Without leaving gossip, where the other server may have the same name.
+        set_identity_aside(&broker.env, &storage).await;
+    } else {
+        view.gossip.leave().await;
     }
-    view.gossip.leave().await;
     failure.report(error);
 }

@@ -33,7 +33,7 @@ pub(crate) enum Exit {
     Timeout = 8,
     /// The server, the cluster or the data is not healthy.
     Unhealthy = 9,
-    /// The node was removed from its cluster, or has given it up for another one. Starting it again does not help.
+    /// The node was removed from its cluster. Starting it again does not help.
     Removed = 10,
     /// Stopped by SIGINT or SIGTERM.
     Interrupted = 130,

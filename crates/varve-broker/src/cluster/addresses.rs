@@ -79,7 +79,7 @@ impl AddressBook {
             self.refresh(&state, is_current, &members, &identity.cluster_id);
             let peers = self.peers(identity.node_id);
             if peers != written {
-                let file = NodeFile { peers: peers.clone(), ..NodeFile::new(identity.clone()) };
+                let file = NodeFile { identity: identity.clone(), peers: peers.clone() };
                 let storage = storage.clone();
                 let outcome = env.blocking.run(move || storage.set_node_file(file.encode())).await;
                 match outcome {
@@ -153,7 +153,7 @@ mod tests {
         let identity = NodeIdentity::new_cluster(&SeededEntropy::new(1), "node-1");
         let (id, gossip_addr) = (NodeId::new(2), String::new());
         let peers = vec![KnownPeer { id, rpc_addr: "host:2".to_owned(), gossip_addr }];
-        let file = NodeFile { peers: peers.clone(), ..NodeFile::new(identity.clone()) };
+        let file = NodeFile { identity: identity.clone(), peers: peers.clone() };
         storage.set_node_file(file.encode()).unwrap();
         if does_first_write_fail {
             disk.fail_nth(OpKind::Rename, 0, io::ErrorKind::StorageFull);

@@ -10,9 +10,6 @@ use varve_types::{NodeId, PartitionId, ProducerId, TopicId};
 /// The first line of the file, with the version of what follows.
 const FIRST_LINE: &str = "varve-node 1";
 
-/// The start of the optional line with [`NodeFile::given_up_for`], which follows the line with the name.
-const GIVEN_UP_FOR: &str = "given_up_for ";
-
 /// The id of the node that created the cluster. Only this node creates the controller's Raft group.
 pub const FOUNDER: NodeId = NodeId::new(1);
 
@@ -93,15 +90,13 @@ pub struct NodeFile {
     pub identity: NodeIdentity,
     /// The other nodes.
     pub peers: Vec<KnownPeer>,
-    /// If this node's cluster was given up in favour of another one: the id of that one. The node must not start again.
-    pub given_up_for: Option<String>,
 }
 
 impl NodeFile {
     /// A node that knows no peers yet.
     #[must_use]
     pub fn new(identity: NodeIdentity) -> Self {
-        Self { identity, peers: Vec::new(), given_up_for: None }
+        Self { identity, peers: Vec::new() }
     }
 
     /// The file's contents.
@@ -109,9 +104,6 @@ impl NodeFile {
     pub fn encode(&self) -> Bytes {
         let NodeIdentity { cluster_id, node_id, name } = &self.identity;
         let mut text = format!("{FIRST_LINE}\ncluster_id {cluster_id}\nnode_id {node_id}\nname {name}\n");
-        if let Some(other) = &self.given_up_for {
-            text += &format!("{GIVEN_UP_FOR}{other}\n");
-        }
         for peer in self.peers.iter().take(PEERS_MAX) {
             let KnownPeer { id, rpc_addr, gossip_addr } = peer;
             text += &format!("peer {id} {rpc_addr} {gossip_addr}\n");
@@ -130,9 +122,7 @@ impl NodeFile {
         let node_id = lines.next()?.strip_prefix("node_id ")?.parse().ok()?;
         let name = lines.next()?.strip_prefix("name ")?.to_owned();
         let identity = NodeIdentity { cluster_id, node_id: NodeId::new(node_id), name };
-        let given_up_for = lines.clone().next().and_then(|line| line.strip_prefix(GIVEN_UP_FOR));
-        let given_up_for = given_up_for.map(str::to_owned);
-        Some(Self { identity, peers: lines.filter_map(peer).take(PEERS_MAX).collect(), given_up_for })
+        Some(Self { identity, peers: lines.filter_map(peer).take(PEERS_MAX).collect() })
     }
 }
 
@@ -159,10 +149,8 @@ mod tests {
             gossip_addr: gossip.to_owned(),
         };
         let peers = vec![known(2, "host:8401"), known(3, "")];
-        for given_up_for in [None, Some("00ff".to_owned())] {
-            let file = NodeFile { identity: identity.clone(), peers: peers.clone(), given_up_for };
-            assert_eq!(NodeFile::decode(&file.encode()), Some(file));
-        }
+        let file = NodeFile { identity, peers };
+        assert_eq!(NodeFile::decode(&file.encode()), Some(file));
     }
 
     #[test]

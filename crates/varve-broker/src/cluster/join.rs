@@ -174,7 +174,7 @@ fn node_file(joined: JoinedCluster, name: &str) -> Result<NodeFile, ApiError> {
         gossip_addr: server.gossip_addr,
     };
     let peers = servers.into_iter().filter(|server| server.id != identity.node_id).map(known);
-    Ok(NodeFile { peers: peers.collect(), ..NodeFile::new(identity) })
+    Ok(NodeFile { peers: peers.collect(), identity })
 }
 
 fn refuse_init(request: InitRequest, other: &MemberNode) {

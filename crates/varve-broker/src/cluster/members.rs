@@ -111,6 +111,29 @@ impl GossipMembers {
         nodes.map(|node| (node.id, node)).collect()
     }
 
+    /// Describes each cluster except `own_id` that has live nodes, and what to do about it.
+    ///
+    /// There are two clusters by mistake if a node was started with bootstrap after its disk was lost, or if two nodes
+    /// have created one at the same time. Both may have acknowledged records, so only an operator can choose.
+    pub(crate) fn other_clusters(&self, own_id: &str) -> Vec<String> {
+        let mut clusters: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+        for node in self.nodes().into_iter().filter(|node| node.alive && node.cluster_id != own_id) {
+            clusters
+                .entry(node.cluster_id)
+                .or_default()
+                .insert(format!("{} at {}", node.name, node.rpc_addr));
+        }
+        let describe = |(cluster_id, servers): (String, BTreeSet<String>)| {
+            let servers = Vec::from_iter(servers).join(", ");
+            format!(
+                "gossip shows another cluster, {cluster_id}, with {servers}: stop the cluster that was created by \
+                 mistake, save its records with `varve export`, and start its servers with empty data directories and \
+                 without bootstrap; if both are wanted, give each its own gossip key"
+            )
+        };
+        clusters.into_iter().map(describe).collect()
+    }
+
     /// The nodes of a cluster that are not alive, and how long this node has seen that.
     pub(crate) fn down_for(&self, cluster_id: &str) -> BTreeMap<NodeId, Duration> {
         let down = self.all().into_iter().filter(|member| !member.is_alive());

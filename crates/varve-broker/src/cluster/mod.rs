@@ -21,7 +21,7 @@ pub use join::{ClusterClient, InitRequest, JoinedCluster, NodeRegistration, join
 pub use members::{GossipMembers, MemberNode};
 pub use metadata::{MetadataLog, MetadataOpener, MetadataState, quarantine_damaged_metadata, read_metadata};
 pub use recovery::ControllerRecovery;
-pub use registration::{Removal, check_identity, register, wait_for_other_cluster, wait_for_removal};
+pub use registration::{Removal, check_identity, register, wait_for_removal};
 pub use view::{ClusterInfo, ClusterView, ServerInfo, ServerList};
 
 pub(crate) use balancer::hand_over;
@@ -40,8 +40,9 @@ use crate::limits::CHECK_INTERVAL;
 /// leadership would otherwise move back and forth.
 const FULL_DISK_TIME_MIN: Duration = Duration::from_secs(30);
 
-/// Announces this node by gossip, keeps the addresses of the other nodes up to date, and balances the cluster while
-/// this node leads the controller. A node that has failed for `replacement_delay` is replaced. Never returns.
+/// Announces this node by gossip, keeps the addresses of the other nodes up to date, logs nodes of other clusters, and
+/// balances the cluster while this node leads the controller. A node that has failed for `replacement_delay` is
+/// replaced. Never returns.
 pub fn run(
     view: ClusterView,
     env: Env,
@@ -58,7 +59,12 @@ pub fn run(
             }
         };
         let addresses = addresses.run(env, storage, identity, gossip, metadata.follow(), caught_up);
-        tokio::join!(announce(view.clone()), addresses, balancer::balance(view, replacement_delay));
+        tokio::join!(
+            announce(view.clone()),
+            log_other_clusters(view.clone()),
+            addresses,
+            balancer::balance(view, replacement_delay)
+        );
     }
     .boxed()
 }
@@ -73,6 +79,21 @@ async fn announce(view: ClusterView) {
             announced = Some(is_disk_full);
         }
         sleep(CHECK_INTERVAL).await;
+    }
+}
+
+/// Logs each other cluster when gossip begins to show it. Never returns.
+async fn log_other_clusters(view: ClusterView) {
+    let mut changes = view.gossip.changes();
+    let mut logged = Vec::new();
+    loop {
+        changes.borrow_and_update();
+        let problems = view.gossip.other_clusters(&view.identity.cluster_id);
+        for problem in problems.iter().filter(|problem| !logged.contains(*problem)) {
+            tracing::error!(identity = %view.identity, "{problem}");
+        }
+        logged = problems;
+        next_change(&mut changes).await;
     }
 }
 

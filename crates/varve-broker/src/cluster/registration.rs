@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::{StreamExt, stream};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
-use varve_controller::{Command, Metadata, Node, NodeState};
+use varve_controller::{Command, Node, NodeState};
 use varve_types::{NodeId, Reason};
 
 use super::addresses::next_change;
@@ -34,13 +34,6 @@ const IDENTITY_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How many other nodes are asked about the identity of this one at the same time.
 const ASKED_AT_ONCE: usize = 8;
-
-/// How long after its creation a cluster counts as new.
-const NEW_CLUSTER_TIME: Duration = Duration::from_secs(60 * 60);
-
-/// Two clusters with one node each are given up at different times, in steps of this length. This is enough for gossip
-/// to show that the other cluster was given up.
-const GIVE_UP_TIME: Duration = Duration::from_secs(15);
 
 /// The outcome of one attempt to register.
 enum Attempt {
@@ -301,80 +294,14 @@ pub async fn wait_for_removal(view: &ClusterView, client: &dyn ClusterClient) ->
     }
 }
 
-/// Returns the id of another cluster once this node's own cluster has to be given up for it.
-///
-/// There are two clusters by mistake if a node was started with bootstrap after its disk was lost, or if two nodes have
-/// created a cluster at the same time. Gossip then shows nodes of both. This node's cluster is only given up while it
-/// has no other node, and is new or has no topics. If both clusters have only one node, the one without topics is given
-/// up first, or else the one with the greater id, so that the other one remains.
-///
-/// `created_now` is whether this process has created the cluster.
-#[boxed]
-pub async fn wait_for_other_cluster(view: &ClusterView, created_now: bool) -> String {
-    let started = Instant::now();
-    let mut gossip = view.gossip.changes();
-    let mut seen_since: Option<Instant> = None;
-    loop {
-        gossip.borrow_and_update();
-        let own_id = &view.identity.cluster_id;
-        let others = view.gossip.nodes().into_iter().filter(|node| node.alive && node.cluster_id != *own_id);
-        let Some(other) = others.max_by_key(|node| node.id) else {
-            seen_since = None;
-            next_change(&mut gossip).await;
-            continue;
-        };
-        let age = created_now.then(|| started.elapsed());
-        let state = view.state();
-        if !is_dispensable(&state, view.this(), age) {
-            tracing::error!(
-                name = other.name,
-                cluster_id = other.cluster_id,
-                "gossip shows a node of another cluster: give each cluster its own gossip key"
-            );
-            next_change(&mut gossip).await;
-            continue;
-        }
-        // The step at which this cluster is given up, 0 to 3. It is not known whether the other one has topics.
-        let earlier_cases = 2 * u32::from(has_topics(&state)) + u32::from(*own_id < other.cluster_id);
-        let give_up_at = *seen_since.get_or_insert_with(Instant::now) + GIVE_UP_TIME * earlier_cases;
-        // A node with another id than the founder's shows that the other cluster has several nodes.
-        if other.id != FOUNDER || Instant::now() >= give_up_at {
-            return other.cluster_id;
-        }
-        drop(timeout_at(give_up_at, next_change(&mut gossip)).await);
-    }
-}
-
-/// Whether the cluster of this node can be given up for another one. The topics of a new cluster do not count, because
-/// clients may have created them there by mistake. `age` is `None` if the cluster was created before the last start.
-fn is_dispensable(metadata: &Metadata, this: NodeId, age: Option<Duration>) -> bool {
-    let is_alone = metadata.nodes().all(|node| node.id == this);
-    let is_new = age.is_some_and(|age| age < NEW_CLUSTER_TIME);
-    is_alone && (is_new || !has_topics(metadata))
-}
-
-/// Whether there are topics of clients. The internal one already exists if a consumer has searched for its group.
-fn has_topics(metadata: &Metadata) -> bool {
-    metadata.topics().any(|(_, topic)| !topic.is_internal())
-}
-
 #[cfg(test)]
 mod tests {
-    use std::net::SocketAddr;
-    use std::sync::Arc;
-
     use tokio::time::pause;
     use varve_controller::FeatureLevel;
-    use varve_gossip::MemoryNetwork;
-    use varve_types::Timestamp;
 
     use super::*;
     use crate::cluster::{ClusterInfo, GossipMembers};
-    use crate::test_cluster::{NO_ADDR, TestClient, TestCluster, create_topic, register, until, within};
-
-    fn create_groups_topic() -> Command {
-        Command::CreateGroupsTopic { created_ms: Timestamp::default(), alive: Vec::new() }
-    }
+    use crate::test_cluster::{NO_ADDR, TestClient, TestCluster, until, within};
 
     /// Starts to register a server at an address, with the identity of `view`.
     async fn register_at(
@@ -389,7 +316,7 @@ mod tests {
             rack: String::new(),
             feature_level: FeatureLevel::SUPPORTED,
         };
-        within(super::register(view, client, &this, Path::new("data"))).await
+        within(register(view, client, &this, Path::new("data"))).await
     }
 
     #[tokio::test]
@@ -526,47 +453,5 @@ mod tests {
         let view = isolate_original(&cluster, "host:copy").await;
         let removal = within(wait_for_removal(&view, &*cluster.client)).await;
         assert_eq!(removal, Removal::InUse("host:copy".to_owned()));
-    }
-
-    /// Even if its id is less than that of the other one, and a consumer has searched for its group there.
-    #[tokio::test]
-    async fn empty_cluster_is_given_up_before_one_with_topics() {
-        let (empty, used) = (TestCluster::start(1).await, TestCluster::start(1).await);
-        used.create_topic("events", 1).await;
-        within(empty.any().topics.change_metadata(create_groups_topic())).await.unwrap();
-        pause();
-        let mut delays = Vec::new();
-        for cluster in [&empty, &used] {
-            // The id of this cluster is between the two.
-            for other_id in ["00", "ff"] {
-                let cluster_id = other_id.repeat(16);
-                let other = NodeIdentity { cluster_id, node_id: FOUNDER, name: "other".to_owned() };
-                let tags = GossipMembers::tags(Some(&other), NO_ADDR).unwrap();
-                let addr = SocketAddr::from(([127, 0, 0, 1], 1));
-                let gossip = MemoryNetwork::new().join("other", addr, tags);
-                let gossip = GossipMembers::new(Some(Arc::new(gossip)), NO_ADDR.to_owned());
-                let view = ClusterView { gossip, ..cluster.any().view.clone() };
-                let started = Instant::now();
-                wait_for_other_cluster(&view, true).await;
-                delays.push(started.elapsed());
-            }
-        }
-        let are_apart = delays.windows(2).all(|pair| pair[1] > pair[0] + GIVE_UP_TIME / 2);
-        assert!(are_apart, "{delays:?}");
-    }
-
-    #[test]
-    fn only_a_new_or_empty_cluster_is_given_up() {
-        let mut metadata = Metadata::default();
-        metadata.apply(&register("first")).unwrap();
-        metadata.apply(&create_groups_topic()).unwrap();
-        let old = Some(NEW_CLUSTER_TIME);
-        assert!(is_dispensable(&metadata, FOUNDER, None) && is_dispensable(&metadata, FOUNDER, old));
-        metadata.apply(&create_topic("events", 1, 1, Vec::new())).unwrap();
-        assert!(is_dispensable(&metadata, FOUNDER, Some(Duration::ZERO)));
-        assert!(!is_dispensable(&metadata, FOUNDER, old), "it has been in use since its creation");
-        assert!(!is_dispensable(&metadata, FOUNDER, None));
-        metadata.apply(&register("second")).unwrap();
-        assert!(!is_dispensable(&metadata, FOUNDER, Some(Duration::ZERO)));
     }
 }

@@ -10,12 +10,12 @@ use varve_api::status::from_status;
 use varve_api::v1;
 use varve_api::v1::cluster_service_client::ClusterServiceClient;
 use varve_api::v1::log_service_client::LogServiceClient;
-use varve_env::disk::{CrashMode, FaultyDisk, OpKind};
+use varve_env::disk::{FaultyDisk, OpKind};
 use varve_gossip::{MemoryNetwork, Tags};
 use varve_server::{ClusterError, Discovery, FatalError, Node, NodeConfig, StartError};
 use varve_types::{Reason, meta};
 
-use crate::support::{TOPIC, config, connect, env_on, refused, values, within};
+use crate::support::{TOPIC, config, connect, consume_from, env_on, refused, values, within};
 use crate::test_cluster::{TestCluster, unforwarded, until};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -371,51 +371,39 @@ async fn bootstrap_fails_if_gossip_shows_a_cluster() {
     assert_eq!(cluster.values(2, 1).await, ["kept"]);
 }
 
+/// Both have acknowledged records, so no server decides which one ends.
 #[tokio::test(flavor = "multi_thread")]
-async fn second_cluster_created_during_a_partition_stops() {
+async fn second_cluster_is_reported_until_an_operator_replaces_it() {
     let mut cluster = TestCluster::start(3).await;
     cluster.create(3).await;
     cluster.kill_and_wait_for_leader(1).await;
     cluster.gossip.partition(&["node-2", "node-3"]);
     let settings = NodeConfig { bootstrap: true, ..cluster.settings(1) };
-    let disk = FaultyDisk::new(9);
-    let second = within(Node::start(env_on(&disk), settings)).await.expect("it sees no other node");
+    let second =
+        within(Node::start(env_on(&FaultyDisk::new(9)), settings)).await.expect("it sees no other node");
     let mut log = LogServiceClient::new(connect(&second).await);
     within(log.produce(values(&["by mistake"]))).await.expect("the second cluster serves");
     cluster.gossip.heal();
-    let error = within(second.failed()).await;
-    assert!(matches!(error, FatalError::SecondCluster { .. }), "{error}");
-    // A restart does not keep the cluster, although it has a topic and is no longer new.
-    let disk = disk.crash(CrashMode::SyncedOnly);
-    drop(second);
-    let refusal = within(Node::start(env_on(&disk), cluster.settings(1))).await.expect_err("it was given up");
-    assert!(matches!(&refusal, StartError::Fatal(again) if *again == error), "{refusal}");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn one_of_two_clusters_created_at_the_same_time_remains() {
-    let gossip = MemoryNetwork::new();
-    let memberships = [1, 2].map(|number| {
-        let gossip_addr = SocketAddr::from(([127, 0, 0, 1], number));
-        gossip.join(format!("node-{number}"), gossip_addr, Tags::new())
-    });
-    gossip.partition(&["node-2"]);
-    let mut nodes = Vec::new();
-    for (number, membership) in (1..).zip(memberships) {
-        let discovery = Discovery::Given(Arc::new(membership));
-        let settings = NodeConfig { node_name: format!("node-{number}"), discovery, ..config() };
-        let node = within(Node::start(env_on(&FaultyDisk::new(number)), settings)).await;
-        nodes.push(node.expect("it sees no other node"));
+    let admin = ClusterServiceClient::new(connect(&second).await);
+    for (mut admin, other) in [(admin, "node-2 at "), (cluster.member(2).cluster.clone(), "node-1 at ")] {
+        let health = until(async || {
+            let health =
+                admin.get_cluster_health(v1::GetClusterHealthRequest::default()).await.unwrap().into_inner();
+            let is_reported =
+                |problem: &String| problem.contains("another cluster") && problem.contains(other);
+            (health.problems.iter().any(is_reported), health)
+        })
+        .await;
+        assert!(!health.healthy);
     }
-    nodes.sort_by_key(|node| node.identity().cluster_id.clone());
-    let (given_up, remaining) = (nodes.pop().unwrap(), nodes.pop().unwrap());
-    gossip.heal();
-    let error = within(given_up.failed()).await;
-    assert!(matches!(error, FatalError::SecondCluster { .. }), "{error}");
-    drop(given_up);
-    let mut log = LogServiceClient::new(connect(&remaining).await);
-    within(log.produce(values(&["kept"]))).await.expect("the other cluster serves");
-    assert!(remaining.failed().now_or_never().is_none());
+    let read = within(log.consume(consume_from(0))).await.expect("the second cluster still serves");
+    assert_eq!(read.get_ref().records.len(), 1);
+    assert!(second.failed().now_or_never().is_none());
+
+    within(second.shutdown()).await.unwrap();
+    cluster.disks.insert(1, FaultyDisk::new(10));
+    cluster.join(1).await;
+    cluster.until_healthy().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

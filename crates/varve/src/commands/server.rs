@@ -278,8 +278,6 @@ fn fatal_failure(fatal: &FatalError) -> Failure {
         FatalError::MetadataDamaged
         | FatalError::MetadataUnsupported(_)
         | FatalError::ControllerRecovered => Failure::new(Exit::General, fatal.to_string()),
-        FatalError::SecondCluster { .. } => Failure::new(Exit::Removed, fatal.to_string())
-            .hint("`varve export` saves the records that the old data directory contains"),
         _ => Failure::new(Exit::General, fatal.to_string())
             .hint("check the disk, then restart the server; it checks its data when it starts"),
     }
@@ -397,15 +395,6 @@ mod tests {
         let flags = ServerFlags::of(&[("data-dir", "d"), ("group-retention", "0")]);
         let config = ServerConfig::load(&flags, []).expect("valid");
         assert_eq!(node_config(&config).expect("valid").group_retention, Duration::MAX);
-    }
-
-    /// systemd does not start a server again that exits with this code.
-    #[test]
-    fn server_whose_cluster_was_given_up_is_not_started_again() {
-        let (cluster_id, name) = ("b".repeat(32), "node-1".to_owned());
-        let identity = NodeIdentity { cluster_id, node_id: NodeId::new(1), name };
-        let given_up = FatalError::SecondCluster { identity, other: "a".repeat(32) };
-        assert_eq!(fatal_failure(&given_up).exit, Exit::Removed);
     }
 
     /// systemd does not start a server again that exits with the code for wrong usage. The copy could otherwise take the
