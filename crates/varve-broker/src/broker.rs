@@ -106,6 +106,8 @@ impl Broker {
         async move {
             let BrokerConfig { env, storage, view, peers, health, .. } = config;
             let changes = ReplicaChanges::new(&peers, &storage);
+            let saving = replicas::resume_retention_time(env.clone(), storage.clone(), peers.clone()).await;
+            tasks.spawn(saving.boxed());
             let forwarder = Forwarder::new(config.peer_client);
             let store = ReplicaStore {
                 env: env.clone(),

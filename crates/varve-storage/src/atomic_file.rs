@@ -29,6 +29,8 @@ pub(crate) enum AtomicFileKind {
     Tail = 2,
     Index = 3,
     Snapshot = 4,
+    /// The time of retention.
+    Clock = 5,
 }
 
 /// An atomic file cannot be used.

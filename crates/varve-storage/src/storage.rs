@@ -13,7 +13,7 @@ use crate::{
     AppendError, FileError, OpenError, PartitionConfig, PartitionLog, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN,
     StopReason, StorageConfig, VoteStore, WRITERS_MAX, removal,
 };
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use futures::FutureExt;
 use std::fmt;
 use std::io;
@@ -21,10 +21,11 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use varve_env::disk::{Disk, DiskLock, DiskSpace};
 use varve_env::{Env, WorkerHandle};
-use varve_types::PartitionId;
+use varve_types::{PartitionId, Timestamp};
 
 const LOCK_FILE: &str = "LOCK";
 pub(crate) const NODE_FILE: &str = "node";
+pub(crate) const CLOCK_FILE: &str = "clock";
 /// Name suffix of a node file that was set aside.
 const REFUSED_SUFFIX: &str = ".refused";
 pub(crate) const VOTES_FILE: &str = "votes";
@@ -164,6 +165,27 @@ impl Storage {
         write_atomic(&*self.0.shared.disk, &path, AtomicFileKind::Node, &content)?;
         node.content = Some(content);
         Ok(())
+    }
+
+    /// The time of the last [`Storage::set_retention_time`], also of an earlier process. Blocks.
+    ///
+    /// # Errors
+    /// If its file is damaged or cannot be read.
+    pub fn retention_time(&self) -> Result<Option<Timestamp>, OpenError> {
+        let path = self.0.shared.dir.join(CLOCK_FILE);
+        let content = read_atomic(&*self.0.shared.disk, &path, AtomicFileKind::Clock);
+        let content = content.map_err(|error| error.into_open_error(path))?;
+        Ok(content.and_then(|mut content| content.try_get_i64_le().ok()).map(Timestamp::new))
+    }
+
+    /// Durably saves the time that retention has reached. Calls must not overlap. Blocks.
+    ///
+    /// # Errors
+    /// If a file operation fails: the old time then remains.
+    pub fn set_retention_time(&self, time: Timestamp) -> Result<(), OpenError> {
+        self.check_open()?;
+        let path = self.0.shared.dir.join(CLOCK_FILE);
+        Ok(write_atomic(&*self.0.shared.disk, &path, AtomicFileKind::Clock, &time.get().to_le_bytes())?)
     }
 
     /// Durably renames the node file to `node.refused`. The directory then has none, until an operator renames it back:

@@ -10,7 +10,7 @@ use crate::segment::Slot;
 use crate::segment_file::{ShutdownCheckpoint, read_checkpoint};
 use crate::segment_header::{SEGMENT_HEADER_BYTES, SegmentHeader};
 use crate::sparse_index::{IndexPoint, SparseIndex};
-use crate::storage::{NODE_FILE, PARTITIONS_DIR, VOTES_FILE, lock_shared, parse_partition};
+use crate::storage::{CLOCK_FILE, NODE_FILE, PARTITIONS_DIR, VOTES_FILE, lock_shared, parse_partition};
 use crate::window::Window;
 use crate::{Damage, Entry, EntryKind, FileError, OpenError, votes};
 use bytes::{Buf, Bytes};
@@ -82,6 +82,7 @@ pub fn verify(
     let summary = Summary::default();
     let mut verifier = Verifier { disk, segment_disk: &salvage, visit_entry: &mut ignore, report, summary };
     verifier.verify_atomic_file(&dir.join(NODE_FILE), AtomicFileKind::Node, Severity::Damage, |_| true);
+    verifier.verify_atomic_file(&dir.join(CLOCK_FILE), AtomicFileKind::Clock, Severity::Rebuilt, |_| true);
     if let Err(error) = votes::read_file(disk, &dir.join(VOTES_FILE)) {
         verifier.add_damage(&dir.join(VOTES_FILE), 0, error.to_string());
     }

@@ -331,7 +331,7 @@ impl Shard {
             drop(self.propose(term, Command::ForgetPartitions { partitions }).await);
         }
         let retention_ms = i64::try_from(self.context.retention.as_millis()).unwrap_or(i64::MAX);
-        let now = self.context.peers.retention_time();
+        let now = self.context.peers.retention_time(self.context.retention);
         let before = Timestamp::new(now.get().saturating_sub(retention_ms));
         let unread_before = Timestamp::new(now.get().saturating_sub(retention_ms.min(UNREAD_MS_MIN)));
         let deletions = self.unread_offsets(before, unread_before).into_iter().take(CHANGES_AT_ONCE);

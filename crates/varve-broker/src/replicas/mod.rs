@@ -20,7 +20,7 @@ pub(crate) use catch_up::{catch_up, learn_high_watermarks};
 pub(crate) use lag::follower_lags;
 pub(crate) use membership::{manage_memberships, serves_clients, transfer_if_fit};
 pub(crate) use reconciler::Reconciler;
-pub(crate) use retention::apply_retention;
+pub(crate) use retention::{apply_retention, resume_retention_time};
 pub(crate) use store::ReplicaStore;
 
 use std::time::Duration;

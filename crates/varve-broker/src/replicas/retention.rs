@@ -2,13 +2,17 @@
 
 use std::time::Duration;
 
-use tokio::time::{MissedTickBehavior, interval, timeout};
+use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
+use varve_env::Env;
 use varve_replica::Peers;
 use varve_storage::Storage;
 
 use crate::boxed;
 use crate::limits::{RETENTION_TRIM_TIMEOUT, STORAGE_TICK_INTERVAL};
 use crate::topics::Topics;
+
+/// How often the time of retention is saved.
+const TIME_SAVE_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// Runs the periodic work of storage, such as retries of writes on a full disk. Must run before the first Raft group is
 /// opened. Never returns.
@@ -22,15 +26,46 @@ pub async fn run_storage_ticks(storage: Storage) {
     }
 }
 
+/// Continues retention at the time that was saved before the node stopped, so that a restart does not end its protection
+/// against a clock that is ahead. Call it before anything is deleted by its age. Returns the task that saves the time
+/// from now on.
+pub(crate) async fn resume_retention_time(
+    env: Env,
+    storage: Storage,
+    peers: Peers,
+) -> impl Future<Output = ()> {
+    let stored = storage.clone();
+    match env.blocking.run(move || stored.retention_time()).await {
+        Ok(Some(saved)) => peers.resume_retention(saved),
+        Ok(None) => {}
+        Err(error) => tracing::warn!(%error, "cannot read the time of retention: it follows the clock"),
+    }
+    save_retention_time(&env, &storage, &peers).await;
+    async move {
+        loop {
+            sleep(TIME_SAVE_INTERVAL).await;
+            save_retention_time(&env, &storage, &peers).await;
+        }
+    }
+}
+
+async fn save_retention_time(env: &Env, storage: &Storage, peers: &Peers) {
+    let storage = storage.clone();
+    let time = peers.retention_time(Duration::MAX);
+    if let Err(error) = env.blocking.run(move || storage.set_retention_time(time)).await {
+        tracing::warn!(%error, "cannot save the time of retention");
+    }
+}
+
 /// Trims what the topics' retention no longer keeps. Never returns.
 pub(crate) async fn apply_retention(topics: Topics, peers: Peers, every: Duration) {
     let mut rounds = interval(every);
     rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         rounds.tick().await;
-        let now = peers.retention_time();
         for (target, replica) in topics.open_replicas() {
             let (topic, partition) = (&target.topic.name, target.partition);
+            let now = peers.retention_time(Duration::from_millis(target.topic.settings.retention_ms));
             // On a full disk, a trim waits for the space that those of other partitions can free.
             match timeout(RETENTION_TRIM_TIMEOUT, replica.apply_retention(now)).await {
                 Ok(Ok(None)) => {}

@@ -77,11 +77,16 @@ impl Peers {
         self.0.leaderships.send_modify(|count| *count += 1);
     }
 
-    /// The time to pass to [`Partition::apply_retention`](crate::Partition::apply_retention): a majority of the
-    /// reachable nodes' clocks has reached it.
+    /// The time to pass to [`Partition::apply_retention`](crate::Partition::apply_retention), for data that is kept for
+    /// `age`: a majority of the reachable nodes' clocks has reached it.
     #[must_use]
-    pub fn retention_time(&self) -> Timestamp {
-        self.0.clocks.retention_time()
+    pub fn retention_time(&self, age: Duration) -> Timestamp {
+        self.0.clocks.retention_time(age)
+    }
+
+    /// Continues at a [`Peers::retention_time`] that was saved before this node stopped, if the clock is far ahead of it.
+    pub fn resume_retention(&self, saved: Timestamp) {
+        self.0.clocks.resume_retention(saved);
     }
 
     /// The append time of an entry that is proposed now. Data that is later deleted by its age must be stored with this
@@ -89,12 +94,12 @@ impl Peers {
     /// would seem older than it is, and be deleted too early.
     #[must_use]
     pub fn append_time(&self) -> Timestamp {
-        self.agreed_time(self.0.clocks.own())
+        self.agreed_time(self.0.clocks.wall())
     }
 
-    /// The append time of an entry if this node's clock shows `own`.
-    pub(super) fn agreed_time(&self, own: Timestamp) -> Timestamp {
-        self.0.clocks.agreed(own)
+    /// The append time of an entry if this node's wall clock shows `wall`.
+    pub(super) fn agreed_time(&self, wall: Timestamp) -> Timestamp {
+        self.0.clocks.agreed(wall)
     }
 
     /// Handles a request from the node `from`. The caller has authenticated and authorized that node.

@@ -216,7 +216,8 @@ async fn a_leader_with_a_wrong_clock_deletes_nothing_early() {
             }
             for node in cluster.nodes.values() {
                 // Only a leader can trim.
-                let trimmed = within(node.partition.apply_retention(node.peers.retention_time())).await;
+                let trimmed =
+                    within(node.partition.apply_retention(node.peers.retention_time(Duration::MAX))).await;
                 assert!(matches!(trimmed, Ok(None)), "{trimmed:?}");
             }
         }
@@ -299,7 +300,10 @@ async fn expired_records_of_an_idle_partition_are_deleted_after_a_restart() {
     let start = retry("the expired record is deleted", async || {
         let leader = &cluster.nodes[&cluster.leader().await];
         // The first call only completes the segment.
-        within(leader.partition.apply_retention(leader.peers.retention_time())).await.ok().flatten()
+        within(leader.partition.apply_retention(leader.peers.retention_time(Duration::MAX)))
+            .await
+            .ok()
+            .flatten()
     })
     .await;
     assert_eq!(start, Offset::new(1));

@@ -374,10 +374,10 @@ async fn offsets_of_many_partitions_fit_into_one_commit() {
 }
 
 /// After a jump of the clocks, retention continues with the former time for a day. Offsets that are committed on this
-/// day must not be stored with the former time: they would look 30 days old afterwards, and would be deleted.
+/// day must not be stored with the former time: they would look older than they are afterwards.
 #[tokio::test]
 async fn offsets_have_the_current_time_after_the_clock_was_corrected() {
-    const DAY: i64 = 24 * 3600;
+    const HOUR: i64 = 3600;
     let (clock, disk) = (Arc::new(ManualClock::new(1_700_000_000_000)), FaultyDisk::new(1));
     let env = Env { clock: Arc::clone(&clock) as _, ..env_on(&disk) };
     let mut node = TestNode::start_in(env, disk, config()).await;
@@ -389,8 +389,8 @@ async fn offsets_have_the_current_time_after_the_clock_was_corrected() {
         group.positions[0].committed_at.as_ref().unwrap().seconds
     };
     let before = commit().await;
-    clock.advance(30 * DAY * 1000);
-    assert_eq!(commit().await - before, 30 * DAY);
+    clock.advance(10 * HOUR * 1000);
+    assert_eq!(commit().await - before, 10 * HOUR);
 }
 
 #[tokio::test]

@@ -6,10 +6,10 @@ use std::time::Duration;
 use varve_api::prost_types;
 use varve_api::v1;
 use varve_env::disk::{FaultyDisk, OpKind};
-use varve_env::{ManualClock, SystemClock, WallClock};
+use varve_env::{Env, ManualClock, SystemClock, WallClock};
 use varve_types::{Reason, meta};
 
-use crate::support::{TOPIC, TestNode, config, consume_from, refused, stream_from, values, within};
+use crate::support::{TOPIC, TestNode, config, consume_from, env_on, refused, stream_from, values, within};
 use crate::test_cluster::{TestCluster, until};
 
 async fn describe(node: &mut TestNode, name: &str) -> v1::Topic {
@@ -240,6 +240,41 @@ async fn retention_trims_the_oldest_segments() {
     refused(node.log.consume(consume_from(0)).await, Reason::OffsetTrimmed);
     let count = node.all_values().await.len();
     assert!((5..50).contains(&count), "{count} records are kept");
+}
+
+#[tokio::test]
+async fn clock_that_shows_next_year_changes_no_append_time_and_deletes_nothing_after_a_restart() {
+    const NOW_MS: i64 = 1_700_000_000_000;
+    const DAY_MS: i64 = 24 * 3_600_000;
+    let clock = Arc::new(ManualClock::new(NOW_MS));
+    let disk = FaultyDisk::new(1);
+    let env = Env { clock: Arc::clone(&clock) as _, ..env_on(&disk) };
+    let mut settings = config();
+    settings.retention_interval = Duration::from_millis(1);
+    let mut node = TestNode::start_in(env.clone(), disk.clone(), settings.clone()).await;
+    // The second topic shows that retention has run.
+    for (name, age_ms) in [(TOPIC, 7 * DAY_MS as u64), ("short", 1000)] {
+        let settings = v1::TopicSettings { retention_ms: Some(age_ms), ..Default::default() };
+        let request =
+            v1::CreateTopicRequest { name: name.to_owned(), settings: Some(settings), ..Default::default() };
+        within(node.cluster.create_topic(request)).await.unwrap();
+    }
+    clock.advance(365 * DAY_MS);
+    let produced = within(node.log.produce(values(&["kept"]))).await.unwrap().into_inner();
+    assert!(produced.append_time.unwrap().seconds * 1000 < NOW_MS + DAY_MS, "{produced:?}");
+    within(node.node.shutdown()).await.unwrap();
+
+    let mut node = TestNode::start_in(env, disk, settings).await;
+    within(node.log.produce(v1::ProduceRequest { topic: "short".to_owned(), ..values(&["a"]) }))
+        .await
+        .unwrap();
+    clock.advance(2000);
+    until(async || {
+        let start = describe(&mut node, "short").await.partitions[0].log_start_offset;
+        (start == Some(1), start)
+    })
+    .await;
+    assert_eq!(node.all_values().await, ["kept"]);
 }
 
 #[tokio::test]
