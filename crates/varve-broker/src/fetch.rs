@@ -23,7 +23,7 @@ use varve_authz::Action;
 use varve_replica::{Consistency, Partition, Progress, ProgressWatcher, ReadError, Start};
 use varve_storage::{BoundedRead, StoredBatch};
 use varve_types::{
-    ApiError, Batch, BatchError, Compression, Limits, Offset, OwnedRecords, Reason, Record, Timestamp,
+    ApiError, Batch, BatchError, Compression, Limits, NodeId, Offset, OwnedRecords, Reason, Record, Timestamp,
 };
 
 use self::local_replica::wait_until_current;
@@ -171,6 +171,14 @@ enum Source {
 }
 
 impl Source {
+    /// The node of the replica; `None` for this one.
+    fn node(&self) -> Option<NodeId> {
+        match self {
+            Self::Local { .. } => None,
+            Self::Remote(remote) => Some(remote.node()),
+        }
+    }
+
     fn range(&self) -> LogRange {
         match self {
             Self::Local { replica, .. } => LogRange::of(replica),
@@ -234,18 +242,14 @@ impl Broker {
         request: &FetchRequest,
     ) -> Result<Reader, ApiError> {
         let mut router = Router::new(self, ctx, target);
-        let (source, next) = loop {
-            match router.replica_to_read().await? {
-                Route::Local(replica) => {
-                    let next = begin_read(router.target(), &replica, &request.start).await?;
-                    break (Source::Local { follower: replica.follow(), replica }, next);
-                }
-                Route::Remote(node) => {
-                    match self.forwarder.begin_read(node, router.target(), &request.start).await {
-                        Ok((remote, next)) => break (Source::Remote(remote), next),
-                        Err(error) => router.retry(error).await?,
-                    }
-                }
+        let (source, next) = match self.open_source(&mut router, &request.start).await {
+            Ok(opened) => opened,
+            Err(error) => {
+                let target = router.target();
+                let begin = |node| self.forwarder.begin_read(node, target, &request.start);
+                let (remote, next) =
+                    Box::pin(self.retry_on_other_replicas(ctx, target, error, begin)).await?;
+                (Source::Remote(remote), next)
             }
         };
         // Offsets are dense, so that a number of records is a range of offsets.
@@ -266,6 +270,54 @@ impl Broker {
             fetched: VecDeque::new(),
             unpacked: None,
         })
+    }
+
+    /// Selects a replica, and finds the first offset of a read there.
+    async fn open_source(
+        &self,
+        router: &mut Router<'_>,
+        start: &ReadStart,
+    ) -> Result<(Source, Offset), ApiError> {
+        loop {
+            match router.replica_to_read().await? {
+                Route::Local(replica) => {
+                    let next = begin_read(router.target(), &replica, start).await?;
+                    return Ok((Source::Local { follower: replica.follow(), replica }, next));
+                }
+                Route::Remote(node) => match self.forwarder.begin_read(node, router.target(), start).await {
+                    Ok((remote, next)) => return Ok((Source::Remote(remote), next)),
+                    Err(error) => router.retry(error).await?,
+                },
+            }
+        }
+    }
+
+    /// Repeats a read on the other nodes, one after another, if it has failed with `error` because a replica is damaged
+    /// or unreadable. Even a replica that is known to be damaged can have these records. A client that forbids
+    /// forwarding tries the other replicas itself.
+    ///
+    /// # Errors
+    /// `error`, unless a node has failed for another reason: that one may still have the records.
+    async fn retry_on_other_replicas<T, Read: Future<Output = Result<T, ApiError>>>(
+        &self,
+        ctx: &RequestContext,
+        target: &TopicPartition,
+        mut error: ApiError,
+        read: impl Fn(NodeId) -> Read,
+    ) -> Result<T, ApiError> {
+        let is_unreadable =
+            |error: &ApiError| matches!(error.reason, Reason::DataLoss | Reason::StorageStopped);
+        if !ctx.may_forward || !is_unreadable(&error) {
+            return Err(error);
+        }
+        for node in self.reachable_replicas(target) {
+            match read(node).await {
+                Err(other) if is_unreadable(&other) => {}
+                Err(other) => error = other,
+                Ok(read) => return Ok(read),
+            }
+        }
+        Err(error)
     }
 
     /// Reads one piece of about 1 MiB, or of 64 KiB while slow clients use up much of the memory. At the tail it waits
@@ -603,7 +655,12 @@ impl Reader {
         let left = self.limit.left.map_or(usize::MAX, |left| usize::try_from(left).unwrap_or(usize::MAX));
         let mut bytes_max = bytes_max.min(left);
         loop {
-            match self.source.read(&self.target, self.next, self.until, bytes_max).await? {
+            let read = match self.source.read(&self.target, self.next, self.until, bytes_max).await {
+                Ok(read) => read,
+                // Boxed, because most reads never need memory for this.
+                Err(error) => Box::pin(self.change_source(error, bytes_max)).await?,
+            };
+            match read {
                 BoundedRead::Batches(batches) => return Ok(batches),
                 BoundedRead::TooLarge { bytes, .. } if bytes > bytes_max && memory.admit(bytes) => {
                     bytes_max = bytes
@@ -611,6 +668,20 @@ impl Reader {
                 BoundedRead::TooLarge { .. } => return Ok(Vec::new()),
             }
         }
+    }
+
+    /// Continues with another replica that has the next records, if this one has failed because it is damaged.
+    async fn change_source(&mut self, error: ApiError, bytes_max: usize) -> Result<BoundedRead, ApiError> {
+        let Self { broker, ctx, target, next, until, .. } = &*self;
+        let start = &FetchRequest::from_offset(*next, OutOfRange::Wait).start;
+        let read = |node| async move {
+            let (mut remote, _) = broker.forwarder.begin_read(node, target, start).await?;
+            let batches = remote.read(*next, *until, bytes_max).await?;
+            Ok((remote, batches))
+        };
+        let (remote, batches) = broker.retry_on_other_replicas(ctx, target, error, read).await?;
+        self.source = Source::Remote(remote);
+        Ok(batches)
     }
 
     fn is_too_late(&self, append_time: Timestamp) -> bool {

@@ -446,6 +446,11 @@ pub(crate) struct RemoteReplica {
 }
 
 impl RemoteReplica {
+    /// The node that has the replica.
+    pub(crate) fn node(&self) -> NodeId {
+        self.node
+    }
+
     /// The range that the last answer reported.
     pub(crate) fn range(&self) -> LogRange {
         *self.range.borrow()

@@ -284,14 +284,22 @@ impl Broker {
         leader: Option<NodeId>,
         tried: &[NodeId],
     ) -> Option<NodeId> {
-        let (state, alive, this) = (self.view.state(), self.view.alive(), self.view.this());
+        let state = self.view.state();
         let placement = state.placement(target.id()?)?;
-        let is_reachable =
-            |node: &NodeId| *node != this && alive.contains(node) && self.remote(*node).is_some();
-        placement.hosting().filter(is_reachable).min_by_key(|node| {
+        self.reachable_replicas(target).into_iter().min_by_key(|node| {
             let tries = tried.iter().filter(|tried| *tried == node).count();
             (placement.damaged.contains(node), tries, Some(*node) != leader)
         })
+    }
+
+    /// The other live nodes with a replica of a partition.
+    pub(crate) fn reachable_replicas(&self, target: &TopicPartition) -> Vec<NodeId> {
+        let state = self.view.state();
+        let alive = self.view.alive();
+        let is_reachable =
+            |node: &NodeId| *node != self.view.this() && alive.contains(node) && self.remote(*node).is_some();
+        let placement = target.id().and_then(|id| state.placement(id));
+        placement.into_iter().flat_map(|placement| placement.hosting()).filter(is_reachable).collect()
     }
 
     /// Whether other nodes have a replica of a partition too.

@@ -38,23 +38,29 @@ impl Reader {
         budget: ClientBudget,
     ) -> impl Stream<Item = Result<StreamEvent, ApiError>> + Send + use<> {
         let (events, mut receiver) = mpsc::channel(STREAM_PIECES_AHEAD_MAX);
-        let (topic, partition, next) = (self.target.topic.name.to_string(), self.target.partition, self.next);
-        let streams = &self.broker.streams;
-        let metrics = match &self.source {
-            Source::Local { replica, .. } => {
-                let replica = replica.clone();
-                streams.open_consume(topic, partition, next, move || replica.progress().high_watermark)
-            }
-            Source::Remote(remote) => {
-                let range = remote.follow_range();
-                streams.open_consume(topic, partition, next, move || range.borrow().high_watermark)
-            }
-        };
+        let metrics = self.open_metrics();
         let partition_count = self.target.topic.follow_partition_count();
         let turn = Arc::new(Semaphore::new(1));
         let task = StreamTask { reader: self, heartbeat, budget, turn, events, metrics, partition_count };
         drop(varve_env::spawn_task(task.run()));
         futures::stream::poll_fn(move |cx| receiver.poll_recv(cx))
+    }
+
+    /// Adds the stream to the metrics, which compare its position with the end of the replica that it reads.
+    fn open_metrics(&self) -> ConsumeStreamGuard {
+        let topic = self.target.topic.name.to_string();
+        let partition = self.target.partition;
+        let streams = &self.broker.streams;
+        match &self.source {
+            Source::Local { replica, .. } => {
+                let replica = replica.clone();
+                streams.open_consume(topic, partition, self.next, move || replica.progress().high_watermark)
+            }
+            Source::Remote(remote) => {
+                let range = remote.follow_range();
+                streams.open_consume(topic, partition, self.next, move || range.borrow().high_watermark)
+            }
+        }
     }
 }
 
@@ -86,7 +92,12 @@ impl StreamTask {
                 slot.send(Ok(StreamEvent::ShuttingDown(self.reader.empty_piece())));
                 return self.send(Err(Shutdown::error())).await;
             }
-            match self.read_piece().await {
+            let node = self.reader.source.node();
+            let piece = self.read_piece().await;
+            if self.reader.source.node() != node {
+                self.metrics = self.reader.open_metrics();
+            }
+            match piece {
                 Ok(piece) if !piece.is_empty() => {
                     self.reader.count_consumed(&piece);
                     self.metrics.set_position(self.reader.next);

@@ -12,14 +12,14 @@ use varve_env::disk::{Disk, FaultyDisk, OpKind};
 use varve_server::{ClusterError, Node, StartError};
 use varve_types::{Batch, Compression, Reason};
 
-use crate::support::{TOPIC, batch, consume_from, encoded, env_on, segments, values, within};
+use crate::support::{TOPIC, batch, consume_from, encoded, env_on, segments, stream_from, values, within};
 use crate::test_cluster::{TestCluster, unforwarded, until};
 
 const BATCHES: u64 = 40;
 const RECORDS: u64 = 4;
 
 /// A cluster of three nodes, each with a replica of many small segments. Also returns the leader.
-async fn start_with_records() -> (TestCluster, usize) {
+pub(crate) async fn start_with_records() -> (TestCluster, usize) {
     let cluster = TestCluster::start(3).await;
     let settings = v1::TopicSettings { segment_bytes: Some(64 * 1024), ..Default::default() };
     let request = v1::CreateTopicRequest {
@@ -57,7 +57,7 @@ fn damage_segment(disk: &FaultyDisk, number: usize) {
 }
 
 /// Restarts a node with a damaged segment. After a clean stop, its start does not read the segment.
-async fn restart_with_damage(cluster: &mut TestCluster, number: usize) {
+pub(crate) async fn restart_with_damage(cluster: &mut TestCluster, number: usize) {
     cluster.stop(number).await;
     damage(&cluster.disks[&number]);
     cluster.join(number).await;
@@ -199,6 +199,35 @@ async fn damage_found_by_a_read_on_a_follower_is_repaired() {
 async fn damage_found_by_a_read_on_the_leader_is_repaired() {
     let (cluster, leader) = start_with_records().await;
     check_repair_after_read(cluster, leader, true).await;
+}
+
+/// The stream finds the damage of the leader, and the requests that of a follower.
+#[tokio::test(flavor = "multi_thread")]
+async fn read_that_finds_damage_continues_on_another_replica() {
+    let (mut cluster, leader) = start_with_records().await;
+    restart_with_damage(&mut cluster, leader).await;
+    cluster.transfer(TOPIC, 0, leader).await;
+    let mut log = cluster.member(leader).log.clone();
+    let mut stream = within(log.consume_stream(stream_from(0))).await.unwrap().into_inner();
+    let mut offsets = Vec::new();
+    let mut read_until = async |end: u64| {
+        while (offsets.len() as u64) < end {
+            let message = within(stream.message()).await.unwrap().expect("the stream continues");
+            offsets.extend(message.batch.unwrap_or_default().records.iter().map(|record| record.offset));
+        }
+        assert!(offsets.iter().copied().eq(0..end), "{offsets:?}");
+    };
+    read_until(BATCHES * RECORDS).await;
+    until(async || (quarantined(&cluster.disks[&leader]), cluster.health(leader).await)).await;
+    cluster.until_healthy().await;
+    cluster.produce(leader, "afterwards").await;
+    read_until(BATCHES * RECORDS + 1).await;
+
+    let (follower, _) = followers(leader);
+    restart_with_damage(&mut cluster, follower).await;
+    // Fails after an error that is not temporary.
+    cluster.values(follower, (BATCHES * RECORDS) as usize).await;
+    until(async || (quarantined(&cluster.disks[&follower]), cluster.health(follower).await)).await;
 }
 
 /// Opening the replica does not find the damage again, but it is recorded in the metadata.

@@ -18,6 +18,7 @@ use super::{
     BY_NAME, KafkaClient, append, batch, create_topic, fetch, produce, read, reserved_bytes, start,
     start_with_metrics, values,
 };
+use crate::repair::{restart_with_damage, start_with_records};
 use crate::support::{TOPIC, TestNode, config, segments, within};
 use crate::test_cluster::{TestCluster, until, until_stable};
 
@@ -226,6 +227,30 @@ async fn records_before_damaged_ones_are_returned_at_once() {
 async fn consumers_get_an_error_for_a_damaged_record_without_another_replica() {
     let (_node, mut client, _value) = start_with_damage().await;
     assert_eq!(read(&mut client, 1).await.error_code, ErrorCode::CORRUPT_MESSAGE);
+}
+
+/// After this code, clients ask for the leader again, and the damaged one hands over its leadership.
+#[tokio::test(flavor = "multi_thread")]
+async fn consumers_read_a_damaged_record_from_the_next_leader() {
+    let (mut cluster, damaged) = start_with_records().await;
+    restart_with_damage(&mut cluster, damaged).await;
+    cluster.transfer(TOPIC, 0, damaged).await;
+    let mut client = KafkaClient::connect(cluster.member(damaged).node.rpc_addr()).await;
+    let mut offset = 0;
+    let failed = loop {
+        let answer = read(&mut client, offset).await;
+        if answer.error_code != ErrorCode::NONE {
+            break answer;
+        }
+        offset += 1;
+    };
+    assert_eq!(failed.error_code, ErrorCode::KAFKA_STORAGE_ERROR);
+    until(async || {
+        let mut client = KafkaClient::connect(cluster.member(cluster.leader().await).node.rpc_addr()).await;
+        let answer = read(&mut client, offset).await;
+        (!values(&answer).is_empty(), answer.error_code)
+    })
+    .await;
 }
 
 /// The only replica leaves its group, so that the partition has no leader.
