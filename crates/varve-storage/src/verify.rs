@@ -18,7 +18,7 @@ use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use varve_env::disk::{Disk, OpenMode, SalvageDisk};
-use varve_types::{Batch, Index, PartitionId};
+use varve_types::{Batch, Index, Offset, PartitionId};
 
 /// The severity of a [`Finding`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -141,8 +141,6 @@ impl Verifier<'_> {
         for path in &found.unknown {
             self.add_note(path, "the file is unknown to this version");
         }
-        let snapshot = dir.join(SNAPSHOT_FILE);
-        self.verify_atomic_file(&snapshot, AtomicFileKind::Snapshot, Severity::Damage, |_| true);
         let mut shutdown = None;
         self.verify_atomic_file(&dir.join(TAIL_FILE), AtomicFileKind::Tail, Severity::Rebuilt, |content| {
             shutdown = ShutdownCheckpoint::decode(content);
@@ -162,6 +160,9 @@ impl Verifier<'_> {
             self.report_damage(&damage);
         }
         let segments = chain.segments();
+        let severity =
+            if needs_snapshot(segments.iter().next()) { Severity::Damage } else { Severity::Rebuilt };
+        self.verify_atomic_file(&dir.join(SNAPSHOT_FILE), AtomicFileKind::Snapshot, severity, |_| true);
         for (slot, found) in segments.iter().zip(&chain.kept) {
             if self.verify_segment(slot, found, shutdown.as_ref())?.is_break() {
                 break;
@@ -297,6 +298,13 @@ impl Verifier<'_> {
         self.summary.damaged += u64::from(severity == Severity::Damage);
         (self.report)(Finding { severity, file: path.to_path_buf(), position, what });
     }
+}
+
+/// Whether a log that begins with this segment cannot be opened without its snapshot: it has deleted entries, and they
+/// had no records, so they were commands. The snapshot of a partition with records only saves time.
+fn needs_snapshot(first: Option<&Slot>) -> bool {
+    let header = first.and_then(|slot| slot.segment.header.ok());
+    header.is_none_or(|header| header.first_index > Index::new(0) && header.base_offset == Offset::new(0))
 }
 
 /// Maximum number of malformed batches that are reported for each segment.

@@ -6,7 +6,8 @@ use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::Arc;
 use varve_env::disk::{CrashMode, Disk, OpenMode, SalvageDisk};
-use varve_storage::{Entry, Finding, OpenError, ReadOnlyStorage, Severity, Summary, verify};
+use varve_storage::{EndState, Entry, Finding, LogId, OpenError, ReadOnlyStorage, Severity, Summary, verify};
+use varve_types::{Index, Offset, Term, Timestamp};
 
 fn run_verify(world: &World) -> (Summary, Vec<Finding>) {
     let mut findings = Vec::new();
@@ -20,6 +21,7 @@ fn filled(world: &World) {
         append(world, &log, vec![sized(index, 3, 1000)]);
     }
     storage.set_node_file("me".into()).unwrap();
+    storage.set_retention_time(Timestamp::new(5)).unwrap();
     log.save_snapshot("snapshot".into()).unwrap();
     world.close(storage, log);
 }
@@ -68,7 +70,7 @@ fn damage_in_every_kind_of_file_is_reported() {
         let (summary, findings) = run_verify(&copy);
         let [finding] = &findings[..] else { panic!("{name}: {findings:?}") };
         assert_eq!(finding.file, path);
-        let rebuilt = name.ends_with(".index") || name == "tail";
+        let rebuilt = name.ends_with(".index") || ["tail", "snapshot", "clock"].contains(&name.as_str());
         assert_eq!(
             finding.severity,
             if rebuilt { Severity::Rebuilt } else { Severity::Damage },
@@ -78,6 +80,23 @@ fn damage_in_every_kind_of_file_is_reported() {
         if name.ends_with(".log") {
             assert!(finding.position <= position && finding.position + 3200 > position, "{finding:?}");
         }
+    }
+}
+
+#[test]
+fn a_damaged_snapshot_is_damage_only_if_it_has_replaced_commands() {
+    for (deleted_records, expected) in [(0, Severity::Damage), (7, Severity::Rebuilt)] {
+        let world = World::new(4);
+        let (storage, log) = world.open_log();
+        let last = Some(LogId::new(Term::new(1), Index::new(5)));
+        let next_offset = Offset::new(deleted_records);
+        let deleted = EndState { last, next_offset, log_start_offset: next_offset, ..EndState::default() };
+        log.save_snapshot("snapshot".into()).unwrap();
+        log.reset(deleted, Box::new(|result| result.unwrap()));
+        world.close(storage, log);
+        world.disk.flip(&world.files("snapshot")[0], 35, 4).unwrap();
+        let (_, findings) = run_verify(&world);
+        assert_eq!(findings.iter().map(|finding| finding.severity).collect::<Vec<_>>(), [expected]);
     }
 }
 
