@@ -125,7 +125,7 @@ pub(crate) fn read_error(error: ReadError, at: impl fmt::Display) -> ApiError {
             ApiError::new(Reason::ShuttingDown, message)
         }
         ReadError::Stopped(_) => ApiError::new(Reason::StorageStopped, message),
-        ReadError::Io { .. } => ApiError::new(Reason::Internal, message),
+        ReadError::Io { .. } => file_error(&message),
     }
 }
 
@@ -229,8 +229,16 @@ pub(crate) fn open_error(error: &OpenReplicaError, at: impl fmt::Display) -> Api
         _ if error.is_disk_full() => ApiError::new(Reason::DiskFull, message).retry_after(DISK_FULL_RETRY),
         OpenReplicaError::Failed { .. } => ApiError::new(Reason::NoLeader, message),
         OpenReplicaError::Read(varve_storage::ReadError::Damaged(damage)) => data_loss(message, damage),
+        OpenReplicaError::Storage(OpenError::File(_))
+        | OpenReplicaError::Read(varve_storage::ReadError::File(_)) => file_error(&message),
         _ => ApiError::new(Reason::Internal, message),
     }
+}
+
+/// A file that the operating system does not let this node use. The cause is on the machine, not in the server.
+fn file_error(message: &str) -> ApiError {
+    let advice = "check the disk, and that the user of the server owns all files in its data directory";
+    ApiError::new(Reason::StorageStopped, format!("{message}: {advice}"))
 }
 
 /// An invalid batch of a client.
@@ -331,6 +339,9 @@ pub(crate) fn quota(limit: &str, message: String) -> ApiError {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use varve_env::Env;
+    use varve_env::disk::{FaultyDisk, OpKind};
+    use varve_storage::{Storage, StorageConfig};
     use varve_types::{Compression, Index, PartitionId, ProducerEpoch, ProducerId, Sequence};
 
     const AT: &str = "topic events partition 3";
@@ -405,7 +416,7 @@ mod tests {
         assert_eq!(read_error(ReadError::Stopped(failed()), AT).reason, Reason::StorageStopped);
         assert_eq!(read_error(ReadError::ShuttingDown, AT).reason, Reason::ShuttingDown);
         let io = ReadError::Io { file: "/data/x.log".into(), reason: "no".to_owned() };
-        assert_eq!(read_error(io, AT).reason, Reason::Internal);
+        assert_eq!(read_error(io, AT).reason, Reason::StorageStopped);
     }
 
     #[test]
@@ -418,6 +429,17 @@ mod tests {
         }
         let damaged = OpenReplicaError::Read(varve_storage::ReadError::Damaged(damage()));
         assert_eq!(open_error(&damaged, AT).reason, Reason::DataLoss);
+    }
+
+    #[test]
+    fn a_file_of_another_owner_is_no_bug() {
+        let disk = FaultyDisk::new(1);
+        disk.fail_from(OpKind::Open, 0, std::io::ErrorKind::PermissionDenied);
+        let env = Env { disk: std::sync::Arc::new(disk), ..Env::real() };
+        let denied = Storage::open(&env, "/data".as_ref(), StorageConfig::default()).unwrap_err();
+        let error = open_error(&denied.into(), AT);
+        assert_eq!(error.reason, Reason::StorageStopped);
+        assert!(error.message.contains("owns all files"), "{error}");
     }
 
     #[test]

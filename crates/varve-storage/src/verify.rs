@@ -14,6 +14,7 @@ use crate::storage::{CLOCK_FILE, NODE_FILE, PARTITIONS_DIR, VOTES_FILE, lock_sha
 use crate::window::Window;
 use crate::{Damage, Entry, EntryKind, FileError, OpenError, votes};
 use bytes::{Buf, Bytes};
+use std::io::ErrorKind;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -66,8 +67,8 @@ pub struct Summary {
 /// read.
 ///
 /// # Errors
-/// If `dir` is no data directory, is in use by another process, or cannot be listed. Damage is no error, and neither is
-/// a partition that cannot be read: see [`Summary::damaged`].
+/// If `dir` is no data directory, is in use by another process, or cannot be listed, or if access to a file is denied.
+/// Damage is no error, and neither is a partition that the disk cannot read: see [`Summary::damaged`].
 pub fn verify(
     disk: &Arc<dyn Disk>,
     dir: &Path,
@@ -81,17 +82,17 @@ pub fn verify(
     let mut ignore = |_: Entry| ControlFlow::Continue(());
     let summary = Summary::default();
     let mut verifier = Verifier { disk, segment_disk: &salvage, visit_entry: &mut ignore, report, summary };
-    verifier.verify_atomic_file(&dir.join(NODE_FILE), AtomicFileKind::Node, Severity::Damage, |_| true);
-    verifier.verify_atomic_file(&dir.join(CLOCK_FILE), AtomicFileKind::Clock, Severity::Rebuilt, |_| true);
+    verifier.verify_atomic_file(&dir.join(NODE_FILE), AtomicFileKind::Node, Severity::Damage, |_| true)?;
+    verifier.verify_atomic_file(&dir.join(CLOCK_FILE), AtomicFileKind::Clock, Severity::Rebuilt, |_| true)?;
     if let Err(error) = votes::read_file(disk, &dir.join(VOTES_FILE)) {
-        verifier.add_damage(&dir.join(VOTES_FILE), 0, error.to_string());
+        verifier.add_failure(Severity::Damage, &dir.join(VOTES_FILE), error)?;
     }
     for entry in listed.iter().filter(|entry| entry.is_dir) {
         let path = partitions.join(&entry.name);
         match parse_partition(&entry.name) {
             Some(id) => {
                 if let Err(error) = verifier.verify_partition(&path, id) {
-                    verifier.add_damage(&path, 0, error.to_string());
+                    verifier.add_failure(Severity::Damage, &path, error)?;
                 }
             }
             None if is_quarantined(&entry.name) => {
@@ -145,7 +146,7 @@ impl Verifier<'_> {
         self.verify_atomic_file(&dir.join(TAIL_FILE), AtomicFileKind::Tail, Severity::Rebuilt, |content| {
             shutdown = ShutdownCheckpoint::decode(content);
             shutdown.is_some()
-        });
+        })?;
         let chain = match Chain::of(found, dir) {
             Ok(chain) => chain,
             Err(error) => {
@@ -160,9 +161,8 @@ impl Verifier<'_> {
             self.report_damage(&damage);
         }
         let segments = chain.segments();
-        let severity =
-            if needs_snapshot(segments.iter().next()) { Severity::Damage } else { Severity::Rebuilt };
-        self.verify_atomic_file(&dir.join(SNAPSHOT_FILE), AtomicFileKind::Snapshot, severity, |_| true);
+        let severity = if needs_snapshot(segments.first()) { Severity::Damage } else { Severity::Rebuilt };
+        self.verify_atomic_file(&dir.join(SNAPSHOT_FILE), AtomicFileKind::Snapshot, severity, |_| true)?;
         for (slot, found) in segments.iter().zip(&chain.kept) {
             if self.verify_segment(slot, found, shutdown.as_ref())?.is_break() {
                 break;
@@ -188,7 +188,7 @@ impl Verifier<'_> {
         }
         let is_last = slot.next_index.get() == u64::MAX;
         let end = if is_last { found.len_bytes } else { slot.end };
-        let index = self.read_index(slot, &header);
+        let index = self.read_index(slot, &header)?;
         let mut pass = SegmentPass {
             visit_entry: &mut *self.visit_entry,
             flow: ControlFlow::Continue(()),
@@ -244,7 +244,7 @@ impl Verifier<'_> {
     }
 
     /// The index in the segment's index file; empty if there is none or it must be rebuilt.
-    fn read_index(&mut self, slot: &Slot, header: &SegmentHeader) -> SparseIndex {
+    fn read_index(&mut self, slot: &Slot, header: &SegmentHeader) -> Result<SparseIndex, OpenError> {
         let path = slot.segment.index_path();
         let mut index = None;
         self.verify_atomic_file(&path, AtomicFileKind::Index, Severity::Rebuilt, |mut content| {
@@ -252,10 +252,10 @@ impl Verifier<'_> {
                 content.try_get_u64_le().is_ok_and(|incarnation| incarnation == header.incarnation);
             index = SparseIndex::decode(&mut content).filter(|_| is_of_segment && content.is_empty());
             index.is_some()
-        });
+        })?;
         let mut index = index.unwrap_or_default();
         index.cut(slot.end);
-        index
+        Ok(index)
     }
 
     fn verify_atomic_file(
@@ -264,18 +264,28 @@ impl Verifier<'_> {
         kind: AtomicFileKind,
         severity: Severity,
         is_valid: impl FnOnce(Bytes) -> bool,
-    ) {
+    ) -> Result<(), OpenError> {
         let what = match read_atomic(self.disk, path, kind) {
-            Ok(None) => return,
-            Ok(Some(content)) if is_valid(content.clone()) => return,
+            Ok(None) => return Ok(()),
+            Ok(Some(content)) if is_valid(content.clone()) => return Ok(()),
             Ok(Some(_)) => "the file is malformed".to_owned(),
             Err(AtomicFileError::Damaged(reason)) => reason.to_owned(),
             Err(AtomicFileError::Newer(version)) => {
                 format!("a newer version wrote the file (format {version})")
             }
-            Err(AtomicFileError::File(error)) => error.to_string(),
+            Err(AtomicFileError::File(error)) => return self.add_failure(severity, path, error.into()),
         };
         self.add_finding(severity, path, 0, what);
+        Ok(())
+    }
+
+    /// Reports a file that cannot be read. Fails instead if access is denied, which says nothing about the data.
+    fn add_failure(&mut self, severity: Severity, path: &Path, error: OpenError) -> Result<(), OpenError> {
+        if matches!(&error, OpenError::File(file) if file.kind() == ErrorKind::PermissionDenied) {
+            return Err(error);
+        }
+        self.add_finding(severity, path, 0, error.to_string());
+        Ok(())
     }
 
     fn report_damage(&mut self, damage: &Damage) {

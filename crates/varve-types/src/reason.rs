@@ -148,7 +148,7 @@ reasons! {
     DiskFull = "DISK_FULL", Always, happened: false, [];
     /// The stored data is corrupt, and the server does not return it.
     DataLoss = "DATA_LOSS", Never, happened: false, [FILE, POSITION];
-    /// A disk sync failed. The server accepts no writes until it is restarted.
+    /// The server cannot use one of its files. If a disk sync failed, it accepts no writes until it is restarted.
     StorageStopped = "STORAGE_STOPPED", Idempotent, happened: true, [];
     /// The server is shutting down.
     ShuttingDown = "SHUTTING_DOWN", Always, happened: false, [];

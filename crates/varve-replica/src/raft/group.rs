@@ -520,7 +520,7 @@ fn open_error(id: PartitionId, error: io::Error) -> OpenReplicaError {
         io::ErrorKind::InvalidData => OpenReplicaError::DataLost { id, reason: error.to_string() },
         io::ErrorKind::Unsupported => OpenReplicaError::Unsupported { id, reason: error.to_string() },
         io::ErrorKind::StorageFull => OpenReplicaError::DiskFull { id },
-        _ => consensus_error(error),
+        _ => error.downcast().map_or_else(consensus_error, OpenReplicaError::Storage),
     }
 }
 

@@ -1,11 +1,11 @@
 //! Offline verification of a data directory.
 
 use crate::harness::*;
-use std::io::IoSlice;
+use std::io::{ErrorKind, IoSlice};
 use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::Arc;
-use varve_env::disk::{CrashMode, Disk, OpenMode, SalvageDisk};
+use varve_env::disk::{CrashMode, Disk, OpKind, OpenMode, SalvageDisk};
 use varve_storage::{EndState, Entry, Finding, LogId, OpenError, ReadOnlyStorage, Severity, Summary, verify};
 use varve_types::{Index, Offset, Term, Timestamp};
 
@@ -51,6 +51,20 @@ fn a_read_only_directory_can_be_verified() {
     world.disk.remove_file(&Path::new(DIR).join("LOCK")).unwrap();
     world.disk.set_read_only(true);
     assert_eq!(run_verify(&world).0, summary);
+}
+
+#[test]
+fn a_file_of_another_owner_is_no_damage() {
+    let world = World::new(6);
+    filled(&world);
+    let is_denied = |opened_before: &u64| {
+        let copy = world.copy();
+        copy.disk.fail_nth(OpKind::Open, *opened_before, ErrorKind::PermissionDenied);
+        verify(&copy.env().disk, Path::new(DIR), &mut |finding| panic!("{finding:?}")).is_err()
+    };
+    // All files except the lock, some of them twice.
+    let files = world.disk.files().len() - 1;
+    assert!((0..3 * files as u64).filter(is_denied).count() >= files);
 }
 
 #[test]

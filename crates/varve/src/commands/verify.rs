@@ -193,6 +193,11 @@ pub(crate) fn open_failure(dir: &Path, error: &OpenError) -> Failure {
             let failure = Failure::new(Exit::Precondition, format!("a server is using {}", dir.display()));
             failure.hint("stop the server first")
         }
+        OpenError::File(file) if file.kind() == io::ErrorKind::PermissionDenied => {
+            Failure::file(file.action, file.path.display(), &file.source).hint(
+                "run the command as the user of the server, which must own all files in the data directory",
+            )
+        }
         _ => Failure::new(Exit::General, error.to_string()),
     }
 }
