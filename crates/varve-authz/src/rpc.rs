@@ -83,6 +83,7 @@ pub const RPCS: &[RpcRule] = &[
     allowed("varve.v1.ClusterService/TransferLeadership", Action::Admin, RpcObject::Cluster),
     allowed("varve.v1.ClusterService/RecoverController", Action::Admin, RpcObject::Cluster).long_lived(),
     allowed("varve.v1.ClusterService/DecommissionServer", Action::Admin, RpcObject::Cluster),
+    allowed("varve.v1.ClusterService/ReadmitServer", Action::Admin, RpcObject::Cluster),
     allowed("varve.v1.ClusterService/MaintainServer", Action::Admin, RpcObject::Cluster),
     allowed("varve.v1.ClusterService/CreateTopic", Action::Create, RpcObject::Topic),
     rpc("varve.v1.ClusterService/ListTopics", Requirement::Authenticated),

@@ -12,7 +12,7 @@ use varve_controller::{Command, MetadataError, Node, Placement, Response};
 use varve_replica::{Consistency, GroupError, GroupMembers, Partition, Progress, ReadError};
 use varve_types::{ApiError, NodeId, Offset, PartitionId, Reason, Term, Timestamp, meta};
 
-use crate::access::RequestContext;
+use crate::access::{Principal, RequestContext};
 use crate::boxed;
 use crate::broker::Broker;
 use crate::cluster::{JoinedCluster, NodeRegistration, hand_over};
@@ -578,7 +578,7 @@ impl Broker {
     ///
     /// # Errors
     /// `NODE_NAME_TAKEN`; `CHANGE_REFUSED` while it is unknown whether the node that had the name still runs; if the
-    /// caller may not register a node of this name.
+    /// caller may not register a node of this name; if the name was removed, and the cluster has certificates.
     #[boxed]
     pub async fn add_node(
         &self,
@@ -586,6 +586,14 @@ impl Broker {
         node: NodeRegistration,
     ) -> Result<JoinedCluster, ApiError> {
         ctx.authorize_node(&node.name)?;
+        if self.view.state().is_node_name_removed(&node.name) {
+            // Without certificates, a refusal would protect nothing: the caller can use any name.
+            if !matches!(ctx.principal, Principal::Anonymous) {
+                // The command would be rejected too, but each attempt would add an entry to the controller's log.
+                return Err(metadata_error(MetadataError::NodeNameRemoved(node.name)));
+            }
+            self.readmit(&node.name).await?;
+        }
         let former = self.view.state().node_by_name(&node.name).cloned();
         if let Some(former) = &former
             && self.still_runs(former, &node.rpc_addr).await?
@@ -648,6 +656,16 @@ impl Broker {
             }
             true => tracing::info!(node_id = %node, "decommissioning was canceled"),
         }
+        Ok(())
+    }
+
+    /// Lets a node join again that was decommissioned or declared lost.
+    ///
+    /// # Errors
+    /// `NODE_NOT_FOUND` if no such node has this name.
+    pub async fn readmit(&self, name: &str) -> Result<(), ApiError> {
+        self.topics.change_metadata(Command::ReadmitNode { name: name.to_owned() }).await?;
+        tracing::info!(name, "a removed node may join again");
         Ok(())
     }
 

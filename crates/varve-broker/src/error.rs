@@ -150,7 +150,9 @@ pub(crate) fn metadata_error(error: MetadataError) -> ApiError {
         }
         MetadataError::SettingsTooLong => quota("cluster-settings-without-effect", message),
         MetadataError::TooManyProducersOfSubject { .. } => quota("subject-named-producers", message),
-        MetadataError::ProducerOwned { .. } => ApiError::new(Reason::PermissionDenied, message),
+        MetadataError::ProducerOwned { .. } | MetadataError::NodeNameRemoved(_) => {
+            ApiError::new(Reason::PermissionDenied, message)
+        }
         MetadataError::SecretTooLong => ApiError::new(Reason::Internal, message),
         MetadataError::UserExists(_) => ApiError::new(Reason::UserExists, message),
         MetadataError::UserNotFound(_) | MetadataError::VerifierNotFound(_) => {
@@ -166,6 +168,7 @@ pub(crate) fn metadata_error(error: MetadataError) -> ApiError {
         MetadataError::NodeNotFound(node) | MetadataError::NodeRemoved(node) => {
             ApiError::new(Reason::NodeNotFound, message).with(meta::NODE_ID, node)
         }
+        MetadataError::NodeNameNotRemoved(_) => ApiError::new(Reason::NodeNotFound, message),
         MetadataError::NodeNameTaken { node, .. } => {
             ApiError::new(Reason::NodeNameTaken, message).with(meta::NODE_ID, node)
         }

@@ -513,6 +513,20 @@ impl Client {
         Ok(call.await?.server.unwrap_or_default())
     }
 
+    /// Lets a server join again that was decommissioned or declared lost. A cluster with certificates rejects its name
+    /// until then.
+    ///
+    /// # Errors
+    /// `NODE_NOT_FOUND` if the server was not removed or is already readmitted, or as for any call.
+    pub async fn readmit(&self, name: &str) -> Result<(), ClientError> {
+        let request = v1::ReadmitServerRequest { name: name.to_owned() };
+        let call = self.call_any(false, request, |channel, request| async move {
+            cluster_service(channel).readmit_server(request).await
+        });
+        call.await?;
+        Ok(())
+    }
+
     /// Starts the maintenance of a server, which ends by itself after this time; 0 ends it now. Until then, other
     /// servers lead, and the replicas of the server are not replaced while it is down. Idempotent.
     ///

@@ -113,7 +113,8 @@ pub enum Command {
         /// Its name.
         name: String,
     },
-    /// Registers a node with an empty disk. Rejected if the cluster's feature level exceeds that of the node.
+    /// Registers a node with an empty disk. Rejected if the cluster's feature level exceeds that of the node, or if
+    /// its name [was removed](crate::Metadata::is_node_name_removed).
     RegisterNode {
         /// Its name.
         name: String,
@@ -183,6 +184,11 @@ pub enum Command {
     RemoveNode {
         /// The node.
         node: NodeId,
+    },
+    /// Lets a node register again whose name [was removed](crate::Metadata::is_node_name_removed).
+    ReadmitNode {
+        /// The name.
+        name: String,
     },
     /// Changes the replicas of a partition.
     PlaceReplicas {
@@ -330,6 +336,7 @@ impl Command {
             | Self::LoseNode { .. }
             | Self::RecoverController { .. }
             | Self::RemoveNode { .. }
+            | Self::ReadmitNode { .. }
             | Self::PlaceReplicas { .. }
             | Self::RecoverPartition { .. }
             | Self::RecreatePartition { .. }
@@ -344,7 +351,7 @@ mod tests {
 
     #[test]
     fn the_encoding_of_commands_is_stable() {
-        let all: [&[u8]; 26] = [
+        let all: [&[u8]; 27] = [
             br#"{"command":"init_producer","name":"billing"}"#,
             br#"{"command":"claim_producer","name":"billing","subject":"alice"}"#,
             br#"{"command":"claim_producer","name":"billing","subject":"alice","take_over":true}"#,
@@ -367,6 +374,7 @@ mod tests {
             br#"{"command":"lose_node","node":1}"#,
             br#"{"command":"recover_controller","lost":[1,2]}"#,
             br#"{"command":"remove_node","node":1}"#,
+            br#"{"command":"readmit_node","name":"n1"}"#,
             br#"{"command":"place_replicas","partition":4,"replicas":[3,1,2],"generation":7}"#,
             br#"{"command":"recover_partition","partition":4,"replica":3,"non_voters":[5],"generation":7}"#,
             br#"{"command":"recreate_partition","partition":4,"replica":3,"non_voters":[5],"generation":7}"#,

@@ -137,6 +137,14 @@ pub enum MetadataError {
         /// The node with this name.
         node: NodeId,
     },
+    /// An operator has removed the node with this name, or declared it lost.
+    #[error(
+        "server {0} was removed from the cluster, and cannot join again until an administrator runs `varve cluster readmit {0}`"
+    )]
+    NodeNameRemoved(String),
+    /// The name is not among those of removed nodes.
+    #[error("server {0} was not removed from the cluster, or is already readmitted")]
+    NodeNameNotRemoved(String),
     /// The version of the node is too old for the cluster.
     #[error(
         "the cluster has feature level {cluster}, and the node supports {node} at most: install the version that the other nodes run"

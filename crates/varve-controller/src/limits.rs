@@ -56,6 +56,9 @@ pub const REPLICATION_FACTOR_MAX: u32 = 7;
 /// Limit of nodes in a cluster, including draining and lost ones.
 pub const NODES_MAX: usize = 1_000;
 
+/// Limit of the names of removed nodes that the metadata keep. Beyond it, the oldest name can be used again.
+pub const REMOVED_NAMES_MAX: usize = 1_000;
+
 /// Limit of a node name, in bytes.
 pub const NODE_NAME_BYTES_MAX: usize = 249;
 

@@ -186,6 +186,13 @@ impl Metadata {
         self.nodes.by_name(name)
     }
 
+    /// Whether an operator has removed the node with this name, or declared it lost, and has not readmitted it since.
+    /// False for a node that another one with its name has replaced.
+    #[must_use]
+    pub fn is_node_name_removed(&self, name: &str) -> bool {
+        self.nodes.is_name_removed(name)
+    }
+
     /// The highest node id ever assigned.
     #[must_use]
     pub fn last_node_id(&self) -> Option<NodeId> {
@@ -325,6 +332,10 @@ impl Metadata {
             Command::LoseNode { node } => self.put_node(self.nodes.with_state(*node, NodeState::Lost)?),
             Command::RecoverController { lost } => self.recover_controller(lost),
             Command::RemoveNode { node } => self.remove_node(*node),
+            Command::ReadmitNode { name } => {
+                Arc::make_mut(&mut self.nodes).readmit(name)?;
+                self.changed(Response::Done)
+            }
             Command::PlaceReplicas { partition, replicas, generation } => {
                 self.place_replicas(*partition, replicas, *generation)
             }

@@ -1,9 +1,9 @@
 //! The nodes of the cluster.
 
-use crate::limits::{ADDRESS_BYTES_MAX, NODE_NAME_BYTES_MAX, NODES_MAX, RACK_BYTES_MAX};
+use crate::limits::{ADDRESS_BYTES_MAX, NODE_NAME_BYTES_MAX, NODES_MAX, RACK_BYTES_MAX, REMOVED_NAMES_MAX};
 use crate::{FeatureLevel, MetadataError};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use varve_types::{NodeId, Timestamp};
 
@@ -70,6 +70,9 @@ pub(crate) struct Nodes {
     by_id: BTreeMap<NodeId, Arc<Node>>,
     /// Ids are never reused.
     next_id: u64,
+    /// The names of nodes that an operator has removed or declared lost, the oldest first. They cannot be registered, so
+    /// that the certificates of these nodes give no access.
+    removed_names: VecDeque<String>,
 }
 
 /// The description that a node reports of itself.
@@ -83,7 +86,7 @@ pub(crate) struct NodeDescription<'a> {
 
 impl Default for Nodes {
     fn default() -> Self {
-        Self { by_id: BTreeMap::new(), next_id: 1 }
+        Self { by_id: BTreeMap::new(), next_id: 1, removed_names: VecDeque::new() }
     }
 }
 
@@ -114,6 +117,31 @@ impl Nodes {
         self.iter().find(|node| node.name == name && !node.is_lost())
     }
 
+    pub(crate) fn is_name_removed(&self, name: &str) -> bool {
+        self.removed_names.iter().any(|removed| removed == name)
+    }
+
+    /// Adds the name of a node that is about to be removed or declared lost to the removed names. The name of a lost
+    /// node is skipped: it belongs to its replacement, or was added when the node was declared lost.
+    fn remove_name(&mut self, id: NodeId) {
+        let Ok(node) = self.not_lost(id) else { return };
+        let name = node.name.clone();
+        if self.removed_names.len() >= REMOVED_NAMES_MAX {
+            self.removed_names.pop_front();
+        }
+        self.removed_names.push_back(name);
+    }
+
+    /// Lets a removed name be registered again.
+    pub(crate) fn readmit(&mut self, name: &str) -> Result<(), MetadataError> {
+        check_text("name", name, 1, NODE_NAME_BYTES_MAX)?;
+        if !self.is_name_removed(name) {
+            return Err(MetadataError::NodeNameNotRemoved(name.to_owned()));
+        }
+        self.removed_names.retain(|removed| removed != name);
+        Ok(())
+    }
+
     /// Adds a node. The one that it replaces becomes lost.
     pub(crate) fn register(
         &mut self,
@@ -123,6 +151,9 @@ impl Nodes {
     ) -> Result<Node, MetadataError> {
         check_text("name", name, 1, NODE_NAME_BYTES_MAX)?;
         description.check()?;
+        if self.is_name_removed(name) {
+            return Err(MetadataError::NodeNameRemoved(name.to_owned()));
+        }
         if self.by_id.len() >= NODES_MAX {
             return Err(MetadataError::TooManyNodes);
         }
@@ -177,6 +208,9 @@ impl Nodes {
     }
 
     pub(crate) fn put(&mut self, node: Node) {
+        if node.is_lost() {
+            self.remove_name(node.id);
+        }
         self.by_id.insert(node.id, Arc::new(node));
     }
 
@@ -184,13 +218,13 @@ impl Nodes {
     /// the ids that lost commands may have assigned.
     pub(crate) fn recover(&mut self, lost: &[NodeId]) {
         let has_active = self.active().any(|node| !lost.contains(&node.id));
-        for node in self.by_id.values_mut() {
+        for node in self.by_id.clone().into_values() {
             let state = match node.state {
                 _ if lost.contains(&node.id) => NodeState::Lost,
                 NodeState::Draining if !has_active => NodeState::Active,
                 state => state,
             };
-            Arc::make_mut(node).state = state;
+            self.put(Node { state, ..Arc::unwrap_or_clone(node) });
         }
         self.next_id += NODES_MAX as u64;
     }
@@ -204,6 +238,7 @@ impl Nodes {
     }
 
     pub(crate) fn remove(&mut self, id: NodeId) {
+        self.remove_name(id);
         self.by_id.remove(&id);
     }
 

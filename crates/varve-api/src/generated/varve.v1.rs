@@ -1539,6 +1539,16 @@ pub struct DecommissionServerResponse {
     #[prost(message, optional, tag = "1")]
     pub server: ::core::option::Option<Server>,
 }
+/// ReadmitServerRequest selects a removed server.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReadmitServerRequest {
+    /// Name of the server.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+}
+/// ReadmitServerResponse confirms the change.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReadmitServerResponse {}
 /// MaintainServerRequest selects a server.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MaintainServerRequest {
@@ -2165,7 +2175,7 @@ pub mod cluster_service_client {
         }
         /// JoinCluster adds a new server to the cluster and returns its node id. It is
         /// called by servers, not by clients. Errors: INVALID_REQUEST,
-        /// NODE_NAME_TAKEN, CHANGE_REFUSED, QUOTA.
+        /// NODE_NAME_TAKEN, CHANGE_REFUSED, PERMISSION_DENIED, QUOTA.
         pub async fn join_cluster(
             &mut self,
             request: impl tonic::IntoRequest<super::JoinClusterRequest>,
@@ -2278,6 +2288,33 @@ pub mod cluster_service_client {
                 .insert(
                     GrpcMethod::new("varve.v1.ClusterService", "DecommissionServer"),
                 );
+            self.inner.unary(req, path, codec).await
+        }
+        /// ReadmitServer lets a server join again that was decommissioned or declared
+        /// lost. In a cluster with certificates, JoinCluster fails for its name with
+        /// PERMISSION_DENIED until then. Errors: NODE_NOT_FOUND.
+        pub async fn readmit_server(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReadmitServerRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReadmitServerResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/varve.v1.ClusterService/ReadmitServer",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("varve.v1.ClusterService", "ReadmitServer"));
             self.inner.unary(req, path, codec).await
         }
         /// MaintainServer starts or ends the maintenance of a server. In maintenance, a
@@ -2640,7 +2677,7 @@ pub mod cluster_service_server {
         >;
         /// JoinCluster adds a new server to the cluster and returns its node id. It is
         /// called by servers, not by clients. Errors: INVALID_REQUEST,
-        /// NODE_NAME_TAKEN, CHANGE_REFUSED, QUOTA.
+        /// NODE_NAME_TAKEN, CHANGE_REFUSED, PERMISSION_DENIED, QUOTA.
         async fn join_cluster(
             &self,
             request: tonic::Request<super::JoinClusterRequest>,
@@ -2681,6 +2718,16 @@ pub mod cluster_service_server {
             request: tonic::Request<super::DecommissionServerRequest>,
         ) -> std::result::Result<
             tonic::Response<super::DecommissionServerResponse>,
+            tonic::Status,
+        >;
+        /// ReadmitServer lets a server join again that was decommissioned or declared
+        /// lost. In a cluster with certificates, JoinCluster fails for its name with
+        /// PERMISSION_DENIED until then. Errors: NODE_NOT_FOUND.
+        async fn readmit_server(
+            &self,
+            request: tonic::Request<super::ReadmitServerRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReadmitServerResponse>,
             tonic::Status,
         >;
         /// MaintainServer starts or ends the maintenance of a server. In maintenance, a
@@ -3230,6 +3277,51 @@ pub mod cluster_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = DecommissionServerSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/varve.v1.ClusterService/ReadmitServer" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReadmitServerSvc<T: ClusterService>(pub Arc<T>);
+                    impl<
+                        T: ClusterService,
+                    > tonic::server::UnaryService<super::ReadmitServerRequest>
+                    for ReadmitServerSvc<T> {
+                        type Response = super::ReadmitServerResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ReadmitServerRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ClusterService>::readmit_server(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReadmitServerSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -367,8 +367,8 @@ mod tests {
     use tokio::time::pause;
     use varve_controller::{
         ADDRESS_BYTES_MAX, CleanupPolicy, FeatureLevel, NODE_NAME_BYTES_MAX, NODES_MAX, NodeState,
-        PARTITIONS_MAX, RACK_BYTES_MAX, REPLICATION_FACTOR_MAX, SECRET_BYTES_MAX, Secret, SettingsChange,
-        TopicSettings, USER_NAME_BYTES_MAX, USERS_MAX, User,
+        PARTITIONS_MAX, RACK_BYTES_MAX, REMOVED_NAMES_MAX, REPLICATION_FACTOR_MAX, SECRET_BYTES_MAX, Secret,
+        SettingsChange, TopicSettings, USER_NAME_BYTES_MAX, USERS_MAX, User,
     };
     use varve_replica::COMMAND_STATE_BYTES_MAX;
     use varve_types::PRODUCER_NAME_BYTES_MAX;
@@ -425,6 +425,12 @@ mod tests {
             metadata.apply(&alter).is_ok()
         });
         assert!(set.count() > 100);
+        for number in (NODES_MAX..).take(REMOVED_NAMES_MAX) {
+            metadata.apply(&register(number)).unwrap();
+            let node = metadata.last_node_id().unwrap();
+            metadata.apply(&Command::LoseNode { node }).unwrap();
+            metadata.apply(&Command::RemoveNode { node }).unwrap();
+        }
         (factor as usize..NODES_MAX).for_each(|number| drop(metadata.apply(&register(number)).unwrap()));
         let init = |number| Command::InitProducer { name: long(number, PRODUCER_NAME_BYTES_MAX) };
         let named = (0..).take_while(|number| metadata.apply(&init(*number)).is_ok()).count();

@@ -23,7 +23,7 @@ fn name() -> impl Strategy<Value = String> {
 
 fn command() -> impl Strategy<Value = Value> {
     let parts = (name(), number(), number(), numbers(), number(), any::<bool>());
-    (0..22, parts).prop_map(|(kind, (name, a, b, list, c, flag))| match kind {
+    (0..23, parts).prop_map(|(kind, (name, a, b, list, c, flag))| match kind {
         0 => json!({"command": "create_topic", "topic": name, "partitions": a, "replication_factor": b, "created_ms": c, "alive": list}),
         1 => json!({"command": "alter_topic", "topic": name, "partitions": a, "replication_factor": flag.then_some(c), "settings": {"retention_ms": b}, "alive": list}),
         2 => json!({"command": "delete_topic", "topic": name}),
@@ -45,6 +45,7 @@ fn command() -> impl Strategy<Value = Value> {
         18 => json!({"command": "create_groups_topic", "created_ms": c, "alive": list}),
         19 => json!({"command": "raise_feature_level", "level": a}),
         20 => json!({"command": "set_verifiers", "name": name, "verifiers": {"sha512": flag.then_some("b")}, "password_set_ms": c, "decoy_secret": "s"}),
+        21 => json!({"command": "readmit_node", "name": name}),
         _ => json!({"command": "report", "node": a, "leading": [{"partition": b, "term": c, "settled": a, "stalled": a}], "damaged": list}),
     })
 }

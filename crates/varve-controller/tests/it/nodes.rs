@@ -3,7 +3,7 @@
 use crate::world::{World, create, id, ids, register, replace};
 use varve_controller::{
     ADDRESS_BYTES_MAX, Command, DecodeError, FeatureLevel, Metadata, MetadataError, NODE_NAME_BYTES_MAX,
-    NODES_MAX, Node, NodeState, RACK_BYTES_MAX, Response,
+    NODES_MAX, Node, NodeState, RACK_BYTES_MAX, REMOVED_NAMES_MAX, Response,
 };
 use varve_types::{PartitionId, Timestamp};
 
@@ -104,6 +104,49 @@ fn removed_and_unknown_nodes_are_distinguished() {
     assert_eq!(world.apply(update(2, "h:1", "")), Err(MetadataError::NodeRemoved(id(2))));
     assert_eq!(world.apply(update(3, "h:1", "")), Err(MetadataError::NodeNotFound(id(3))));
     assert_eq!(world.join("n2", "").id, id(3));
+}
+
+#[test]
+fn a_name_that_an_operator_has_removed_registers_only_after_it_is_readmitted() {
+    let recover = Command::RecoverController { lost: ids(&[2]) };
+    for removal in [vec![drain(2, true), remove(2)], vec![lose(2)], vec![recover]] {
+        let mut world = World::with_nodes(2);
+        let readmit = || Command::ReadmitNode { name: "n2".to_owned() };
+        assert_eq!(world.apply(readmit()), Err(MetadataError::NodeNameNotRemoved("n2".to_owned())));
+        for command in removal {
+            world.apply_ok(command);
+        }
+        // The second one has begun to join before the removal.
+        for replaces in [None, Some(id(2))] {
+            let refused = world.apply(replace("n2", "", replaces));
+            assert_eq!(refused, Err(MetadataError::NodeNameRemoved("n2".to_owned())));
+        }
+        world.apply_ok(readmit());
+        // This removes the lost node, which must not undo the readmission.
+        world.run();
+        assert!(world.metadata.was_removed(id(2)));
+        world.apply_ok(register("n2", ""));
+        world.check_replay();
+    }
+}
+
+#[test]
+fn a_node_can_lose_its_disk_again_and_again() {
+    let mut world = World::with_nodes(2);
+    world.apply_ok(replace("n2", "", Some(id(2))));
+    world.apply_ok(remove(2));
+    world.apply_ok(replace("n2", "", Some(id(3))));
+}
+
+#[test]
+fn only_the_newest_removed_names_are_kept() {
+    let mut metadata = World::with_nodes(1).metadata;
+    for node in (2..).take(REMOVED_NAMES_MAX + 1) {
+        for command in [register(&format!("n{node}"), ""), drain(node, true), remove(node)] {
+            metadata.apply(&command).unwrap();
+        }
+    }
+    assert_eq!(["n2", "n3"].map(|name| metadata.is_node_name_removed(name)), [false, true]);
 }
 
 #[test]

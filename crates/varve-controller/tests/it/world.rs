@@ -122,6 +122,9 @@ impl World {
     }
 
     pub(crate) fn join(&mut self, name: &str, rack: &str) -> Node {
+        if self.metadata.is_node_name_removed(name) {
+            self.apply_ok(Command::ReadmitNode { name: name.to_owned() });
+        }
         let before = self.metadata.node_by_name(name).map(|node| node.id);
         match self.apply_ok(replace(name, rack, before)) {
             Response::Node(node) => {

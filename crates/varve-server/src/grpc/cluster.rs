@@ -343,6 +343,14 @@ impl ClusterService for ClusterApi {
         respond(&self.broker, ClusterApi::decommission_server(self, request.into_inner()).await)
     }
 
+    async fn readmit_server(
+        &self,
+        request: Request<v1::ReadmitServerRequest>,
+    ) -> Result<Response<v1::ReadmitServerResponse>, Status> {
+        let readmitted = self.broker.readmit(&request.get_ref().name).await;
+        respond(&self.broker, readmitted.map(|()| v1::ReadmitServerResponse {}))
+    }
+
     async fn maintain_server(
         &self,
         request: Request<v1::MaintainServerRequest>,

@@ -130,6 +130,34 @@ async fn decommissioned_node_loses_its_rights_as_a_client() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn decommissioned_node_joins_again_only_after_it_is_readmitted() {
+    let certificates = Certificates::new();
+    let node = start_secured(&certificates).await;
+    let files = certificates.node("node-2");
+    let id = join_as(&node, files.clone(), "node-2", "127.0.0.1:1").await;
+    let mut root = cluster(&node, certificates.client("root")).await;
+    within(root.decommission_server(v1::DecommissionServerRequest { id, cancel: false })).await.unwrap();
+    until(async || {
+        let servers = within(root.clone().get_servers(v1::GetServersRequest {})).await.unwrap();
+        (servers.into_inner().servers.len() == 1, "node 2 is removed")
+    })
+    .await;
+
+    let mut removed = cluster(&node, files.clone()).await;
+    for (name, reason) in [("node-2", "`varve cluster readmit node-2`"), ("node-3", "belongs to node node-2")]
+    {
+        let joining = v1::JoinClusterRequest { name: name.to_owned(), ..Default::default() };
+        let error = refused(within(removed.join_cluster(joining)).await, Reason::PermissionDenied);
+        assert!(error.message.contains(reason), "{error}");
+    }
+    let readmit = v1::ReadmitServerRequest { name: "node-2".to_owned() };
+    refused(within(removed.readmit_server(readmit.clone())).await, Reason::PermissionDenied);
+    within(root.readmit_server(readmit.clone())).await.unwrap();
+    refused(within(root.readmit_server(readmit)).await, Reason::NodeNotFound);
+    assert_eq!(join_as(&node, files, "node-2", "127.0.0.1:1").await, 3);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn revoked_node_loses_its_open_connections_in_both_directions() {
     let certificates = Certificates::new();
     let node = start_with_revocation_list(&certificates).await;

@@ -70,6 +70,13 @@ Examples:
 const DECOMMISSION_NOTES: &str = "\
 The cluster continues the decommission in the background. When it is complete, the process of the server exits with 0.";
 
+const READMIT_EXAMPLES: &str = "\
+Examples:
+  varve cluster readmit node-3";
+const READMIT_NOTES: &str = "\
+A cluster with certificates rejects the name of a server that was decommissioned or declared lost. After this command, each \
+certificate with this name can join again, unless it is revoked. The server needs an empty data directory.";
+
 const MAINTENANCE_EXAMPLES: &str = "\
 Examples:
   varve cluster maintenance node-3 --for 4h
@@ -103,6 +110,8 @@ pub(crate) enum ClusterCommand {
     RecoverPartition(RecoverPartitionArgs),
     /// Move all replicas away from a server, and remove it from the cluster
     Decommission(DecommissionArgs),
+    /// Let a server that was removed join the cluster again
+    Readmit(ReadmitArgs),
     /// Keep the replicas of a server in place during planned work
     Maintenance(MaintenanceArgs),
     /// Create a cluster from servers that were started without --bootstrap
@@ -214,6 +223,16 @@ pub(crate) struct DecommissionArgs {
     connect: ConnectArgs,
 }
 
+/// Arguments of `cluster readmit`.
+#[derive(Debug, Args)]
+#[command(before_help = READMIT_EXAMPLES, after_help = READMIT_NOTES)]
+pub(crate) struct ReadmitArgs {
+    /// Name of the server
+    name: String,
+    #[command(flatten)]
+    connect: ConnectArgs,
+}
+
 /// Arguments of `cluster maintenance`.
 #[derive(Debug, Args)]
 #[command(before_help = MAINTENANCE_EXAMPLES, after_help = MAINTENANCE_NOTES)]
@@ -251,6 +270,7 @@ pub(crate) async fn run(command: ClusterCommand, verbosity: Verbosity) -> Result
         ClusterCommand::Recover(args) => recover(args, verbosity).await,
         ClusterCommand::RecoverPartition(args) => recover_partition(args, verbosity).await,
         ClusterCommand::Decommission(args) => decommission(args, verbosity).await,
+        ClusterCommand::Readmit(args) => readmit(args, verbosity).await,
         ClusterCommand::Maintenance(args) => maintenance(args, verbosity).await,
         ClusterCommand::Init(args) => init(args, verbosity).await,
     }
@@ -679,6 +699,15 @@ async fn wait_until_removed(
         }
         sleep(DECOMMISSION_POLL_INTERVAL).await;
     }
+}
+
+async fn readmit(args: ReadmitArgs, verbosity: Verbosity) -> Result<(), Failure> {
+    let connection = Connection::open(&args.connect).await?;
+    let name = &args.name;
+    let readmitted = connection.client.readmit(name).await;
+    readmitted.map_err(|error| connection.failure(format!("readmit {name}"), &error))?;
+    verbosity.status(&format!("{name} can join the cluster again, with an empty data directory"));
+    Ok(())
 }
 
 fn replicas_left(server: &Server) -> String {

@@ -235,7 +235,10 @@ impl DevCluster {
         if exited.was_removed {
             verbosity.status(&format!("\n{} has left the cluster; {running}", node.name));
             match node.set_data_aside() {
-                Ok(()) => verbosity.status(&format!("add a new, empty node in its place with:\n  {command}")),
+                Ok(()) => verbosity.status(&format!(
+                    "add a new, empty node in its place with:\n  varve cluster readmit {}\n  {command}",
+                    node.name
+                )),
                 Err(failure) => verbosity.status(&failure.message),
             }
             return;

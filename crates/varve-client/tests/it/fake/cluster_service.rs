@@ -129,6 +129,13 @@ impl ClusterService for Node {
         Ok(Response::new(v1::DecommissionServerResponse { server: Some(server.clone()) }))
     }
 
+    async fn readmit_server(
+        &self,
+        _: Request<v1::ReadmitServerRequest>,
+    ) -> Result<Response<v1::ReadmitServerResponse>, Status> {
+        Err(Status::unimplemented("not supported by the fake"))
+    }
+
     async fn maintain_server(
         &self,
         _: Request<v1::MaintainServerRequest>,

@@ -64,7 +64,8 @@ impl DevNode {
     /// # Errors
     /// If the directory cannot be renamed, or an earlier one cannot be deleted.
     pub(super) fn set_data_aside(&self) -> Result<(), Failure> {
-        let (data, aside) = (self.data_dir(), self.directory.join(format!("{}.removed", self.name)));
+        let data = self.data_dir();
+        let aside = self.removed_data_dir();
         match std::fs::remove_dir_all(&aside) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 return Err(Failure::file("delete", aside.display(), &error));
@@ -72,6 +73,15 @@ impl DevNode {
             _ => {}
         }
         std::fs::rename(&data, &aside).map_err(|error| Failure::file("rename", data.display(), &error))
+    }
+
+    /// Whether the node was removed from the cluster, now or in an earlier run, and its data were set aside.
+    pub(super) fn was_replaced(&self) -> bool {
+        self.removed_data_dir().exists()
+    }
+
+    fn removed_data_dir(&self) -> PathBuf {
+        self.directory.join(format!("{}.removed", self.name))
     }
 
     /// The file with all output of the process.

@@ -57,6 +57,7 @@ pub(super) fn cluster_address(nodes: &[DevNode]) -> String {
     format!("varve://{}", members.join(","))
 }
 
+/// Requests the servers and the health, and readmits the nodes that replace removed ones.
 async fn request_health(
     nodes: &[DevNode],
     tls: Option<ClientTls>,
@@ -65,6 +66,11 @@ async fn request_health(
     let builder = client_builder(tls).call_timeout(HEALTH_REQUEST_TIMEOUT);
     let client = builder.connect(&cluster_address(nodes)).await?;
     let servers = client.servers().await?.servers;
+    let is_missing = |node: &&DevNode| servers.iter().all(|server| server.name != node.name);
+    for node in nodes.iter().filter(is_missing).filter(|node| node.was_replaced()) {
+        // This fails if the node is already readmitted. After other failures, the next request tries again.
+        drop(client.readmit(&node.name).await);
+    }
     Ok((servers, client.cluster_health().await?))
 }
 
