@@ -140,7 +140,8 @@ impl GroupTiming {
             cluster_name: String::new(),
             // The heartbeat timer of the node replaces openraft's.
             enable_tick: false,
-            // Only determines when openraft logs that an answer is late. It must be shorter than the election timeout.
+            // Determines when openraft logs that an answer is late, and how long a removed leader waits for its successor.
+            // It must be shorter than the election timeout.
             heartbeat_interval: u64::try_from(self.heartbeat_timeout().as_millis()).unwrap_or(u64::MAX),
             election_timeout_min: self.election_ms,
             election_timeout_max: self.election_ms * 2,

@@ -12,6 +12,7 @@
 //! these times, never the consistency of a log.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -20,6 +21,8 @@ use varve_types::NodeId;
 
 /// How late the heartbeat timer may be before the run time stops.
 const TIMER_TOLERANCE: Duration = Duration::from_millis(20);
+/// A node counts as overloaded for this time after its run time has stopped.
+const OVERLOAD_TIME: Duration = Duration::from_secs(2);
 /// Longer stops of the run time are logged.
 const LOGGED_STOP_MIN: Duration = Duration::from_secs(1);
 /// Late messages within this time have the same cause, such as one pause that has delayed the heartbeats of all groups.
@@ -34,14 +37,19 @@ pub(crate) type RunTime = Duration;
 
 /// The run time of this node, and the timeouts for the other nodes.
 #[derive(Debug)]
-pub(crate) struct FailureDetector(Mutex<DetectorState>);
+pub(crate) struct FailureDetector {
+    started: Instant,
+    /// The time since the start for which the node has not run. The clock needs no lock, because each append reads it.
+    stopped_us: AtomicU64,
+    /// The run time at which the clock stops unless the heartbeat timer ticks.
+    stops_at_us: AtomicU64,
+    state: Mutex<DetectorState>,
+}
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct DetectorState {
-    /// The start of the node, plus the time for which it has not run.
-    origin: Instant,
-    /// When the run time stops unless the heartbeat timer ticks. `None` while the node has no groups.
-    stops_at: Option<Instant>,
+    /// When the clock has last stopped.
+    last_stop: Option<RunTime>,
     stop_log: LogLimiter,
     nodes: BTreeMap<NodeId, NodeRecord>,
 }
@@ -56,27 +64,39 @@ struct NodeRecord {
 
 impl Default for FailureDetector {
     fn default() -> Self {
-        Self(Mutex::new(DetectorState {
-            origin: Instant::now(),
-            stops_at: None,
-            stop_log: LogLimiter::default(),
-            nodes: BTreeMap::new(),
-        }))
+        Self {
+            started: Instant::now(),
+            stopped_us: AtomicU64::new(0),
+            stops_at_us: AtomicU64::new(u64::MAX),
+            state: Mutex::default(),
+        }
     }
 }
 
 impl FailureDetector {
     pub(crate) fn now(&self) -> RunTime {
-        self.lock().now()
+        // Loaded in the opposite order of the stores, so that a new limit is never combined with an old `stopped_us`.
+        let stops_at = RunTime::from_micros(self.stops_at_us.load(Ordering::Acquire));
+        self.time_without_earlier_stops().min(stops_at)
     }
 
-    /// Lets the run time continue until the next tick of the heartbeat timer.
+    fn time_without_earlier_stops(&self) -> Duration {
+        self.started.elapsed().saturating_sub(Duration::from_micros(self.stopped_us.load(Ordering::Acquire)))
+    }
+
+    /// Lets the run time continue until the next tick of the heartbeat timer, or without a limit if there is none.
     pub(crate) fn expect_tick(&self, next: Option<Instant>) {
         let mut state = self.lock();
-        let now = Instant::now();
-        let stopped = state.stops_at.map_or(Duration::ZERO, |at| now.saturating_duration_since(at));
-        state.origin += stopped;
-        state.stops_at = next.map(|next| next.max(now) + TIMER_TOLERANCE);
+        let stops_at = RunTime::from_micros(self.stops_at_us.load(Ordering::Acquire));
+        let stopped = self.time_without_earlier_stops().saturating_sub(stops_at);
+        self.stopped_us.fetch_add(stopped.as_micros() as u64, Ordering::Release);
+        let now = self.now();
+        let next_stop =
+            next.map(|next| now + next.saturating_duration_since(Instant::now()) + TIMER_TOLERANCE);
+        self.stops_at_us.store(next_stop.map_or(u64::MAX, |at| at.as_micros() as u64), Ordering::Release);
+        if !stopped.is_zero() {
+            state.last_stop = Some(now);
+        }
         if stopped >= LOGGED_STOP_MIN && state.stop_log.record().is_some() {
             tracing::warn!(
                 delay_ms = stopped.as_millis(),
@@ -85,23 +105,28 @@ impl FailureDetector {
         }
     }
 
+    /// Whether the run time has stopped recently, because this node lacks processor time.
+    pub(crate) fn is_overloaded(&self) -> bool {
+        self.lock().last_stop.is_some_and(|stop| self.now() < stop + OVERLOAD_TIME)
+    }
+
     /// The run time that is left of a timeout for `node` which began at `since`. Zero if it has expired.
     pub(crate) fn time_left(&self, node: NodeId, since: RunTime, timeout: Duration) -> Duration {
         let state = self.lock();
-        let now = state.now();
+        let now = self.now();
         let doublings = state.nodes.get(&node).map_or(0, |record| record.doublings_at(now));
         (since + timeout * 2_u32.pow(doublings)).saturating_sub(now)
     }
 
     /// Whether a timeout for `node` which began at `since` has expired.
     pub(crate) fn has_expired(&self, node: NodeId, since: RunTime, timeout: Duration) -> bool {
-        self.time_left(node, since, timeout).is_zero()
+        self.now() >= since + timeout && self.time_left(node, since, timeout).is_zero()
     }
 
     /// Records a message of any group from a node.
     pub(crate) fn record_message(&self, node: NodeId) {
         let mut state = self.lock();
-        let now = state.now();
+        let now = self.now();
         state.nodes.entry(node).or_default().heard = Some(now);
     }
 
@@ -114,7 +139,7 @@ impl FailureDetector {
     /// Records that a message from a node has arrived after its timeout had expired.
     pub(crate) fn record_late_message(&self, node: NodeId) {
         let mut state = self.lock();
-        let now = state.now();
+        let now = self.now();
         let record = state.nodes.entry(node).or_default();
         let calm_for = record.late.map_or(Duration::MAX, |late| now.saturating_sub(late));
         if calm_for < SAME_DELAY_MAX {
@@ -133,14 +158,7 @@ impl FailureDetector {
     }
 
     fn lock(&self) -> MutexGuard<'_, DetectorState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl DetectorState {
-    fn now(&self) -> RunTime {
-        let now = Instant::now();
-        self.stops_at.map_or(now, |at| at.min(now)).saturating_duration_since(self.origin)
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -170,6 +188,10 @@ mod tests {
         detector.expect_tick(Some(Instant::now() + SECOND));
         advance(SECOND).await;
         assert_eq!(detector.now(), 2 * SECOND + TIMER_TOLERANCE);
+        assert!(detector.is_overloaded());
+        detector.expect_tick(None);
+        advance(OVERLOAD_TIME).await;
+        assert!(!detector.is_overloaded());
     }
 
     #[tokio::test(start_paused = true)]

@@ -368,16 +368,18 @@ impl Group {
     /// The earliest time at which [`Group::leader`] becomes `None`; `None` if this node leads.
     pub(crate) fn leader_known_until(&self) -> Option<Instant> {
         let leader = self.leader().filter(|leader| *leader != self.node())?;
-        Some(Instant::now() + self.time_left_for(leader))
+        let contact = self.leader_contact.get();
+        Some(
+            Instant::now()
+                + self.peers.failure_detector().time_left(leader, contact, self.timing.election_max()),
+        )
     }
 
     fn if_recent(&self, leader: Option<NodeId>) -> Option<NodeId> {
-        leader.filter(|leader| *leader == self.node() || !self.time_left_for(*leader).is_zero())
-    }
-
-    /// For how much longer another leader may remain silent.
-    fn time_left_for(&self, leader: NodeId) -> Duration {
-        self.peers.failure_detector().time_left(leader, self.leader_contact.get(), self.timing.election_max())
+        let detector = self.peers.failure_detector();
+        let is_silent =
+            |leader| detector.has_expired(leader, self.leader_contact.get(), self.timing.election_max());
+        leader.filter(|leader| *leader == self.node() || !is_silent(*leader))
     }
 
     /// Lets openraft accept new entries after the group was idle. Called before each write.

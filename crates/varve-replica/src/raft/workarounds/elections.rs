@@ -13,9 +13,12 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::{Arc, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
+use varve_types::PartitionId;
 
-/// Elections that one node runs at a time.
-pub(crate) const ELECTIONS_MAX: usize = 16;
+/// Elections that one node runs at a time. They mostly wait for the network and for syncs, which they share.
+pub(crate) const ELECTIONS_MAX: usize = 128;
+/// On a node that lacks processor time, an election takes this many turns.
+const TURNS_WHEN_OVERLOADED: u32 = 8;
 
 /// An election has failed when it has had no request in flight for [`IDLE_CHECKS_MAX`] checks in a row. Checks are
 /// counted instead of time, because openraft needs several tasks to send a request, and a busy node delays each of them.
@@ -148,8 +151,13 @@ impl Group {
 /// Waits for the turn of a group, and starts one election. The turn ends with a new leader, or when no node that is
 /// running has to answer any more. So a group without a majority does not delay the others.
 async fn campaign(group: &Weak<Group>) -> Option<()> {
-    let peers = running(group)?.peers().clone();
-    let _turn = peers.election_turns().acquire().await.ok()?;
+    let (peers, id) = running(group).map(|group| (group.peers().clone(), group.id()))?;
+    let turns = if peers.failure_detector().is_overloaded() { TURNS_WHEN_OVERLOADED } else { 1 };
+    let _turn = match id {
+        // The other groups need the controller to announce their leaders.
+        PartitionId::CONTROLLER => None,
+        _ => Some(peers.election_turns().acquire_many(turns).await.ok()?),
+    };
     let (mut leadership, term, turn_end) = {
         let group = running(group).filter(|group| group.start_election())?;
         let turn_end = peers.failure_detector().now() + group.timing.election_max();

@@ -13,7 +13,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use varve_types::NodeId;
 
-/// Attempts of a new group's first leader to get elected before it leaves elections to openraft, and the first pause
+/// Attempts of a new group's first leader to get elected before the election timeout takes over, and the first pause
 /// between them. Each pause is 1.5 times as long as the previous one, because thousands of groups may start at the same
 /// time.
 const CAMPAIGNS_MAX: usize = 9;
@@ -56,7 +56,7 @@ impl Group {
 }
 
 /// Starts elections in a new group until it has a leader: the other voters may not have opened their replicas yet.
-/// After some attempts, openraft's election timeout takes over.
+/// After some attempts, the election timeout takes over.
 async fn campaign(group: Weak<Group>) {
     let mut pause = CAMPAIGN_PAUSE;
     for _ in 0..CAMPAIGNS_MAX {

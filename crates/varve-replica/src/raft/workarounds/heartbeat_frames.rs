@@ -48,6 +48,8 @@ pub(crate) struct HeartbeatSender(Mutex<BTreeMap<NodeId, SendQueue>>);
 struct SendQueue {
     /// The newest heartbeat of each group that was not sent yet.
     waiting: BTreeMap<PartitionId, QueuedHeartbeat>,
+    /// The group with which the next frame begins, if not all waiting heartbeats fit into it.
+    next: PartitionId,
     /// Whether a task collects the next frame.
     is_collecting: bool,
     frames_in_flight: usize,
@@ -72,14 +74,16 @@ impl SendQueue {
         begins
     }
 
-    /// Ends the collection. Returns the heartbeats to send.
-    fn take_frame(&mut self) -> BTreeMap<PartitionId, QueuedHeartbeat> {
+    /// Ends the collection. Returns the heartbeats to send. The groups take turns, so that a slow node hears all of them.
+    fn take_frame(&mut self) -> Vec<(PartitionId, QueuedHeartbeat)> {
         self.is_collecting = false;
         self.frames_in_flight += 1;
-        let mut taken = std::mem::take(&mut self.waiting);
-        if let Some(first_left) = taken.keys().nth(HEARTBEATS_MAX).copied() {
-            self.waiting = taken.split_off(&first_left);
-        }
+        let from_next = self.waiting.split_off(&self.next);
+        let mut in_turn = from_next.into_iter().chain(std::mem::take(&mut self.waiting));
+        let taken = in_turn.by_ref().take(HEARTBEATS_MAX).collect();
+        let left: Vec<_> = in_turn.collect();
+        self.next = left.first().map_or(self.next, |(group, _)| *group);
+        self.waiting = left.into_iter().collect();
         taken
     }
 }
@@ -185,7 +189,7 @@ async fn send_frames(peers: Peers, to: NodeId) {
 }
 
 /// Sends one frame and distributes its answers.
-async fn send_frame(peers: &Peers, to: NodeId, taken: BTreeMap<PartitionId, QueuedHeartbeat>) {
+async fn send_frame(peers: &Peers, to: NodeId, taken: Vec<(PartitionId, QueuedHeartbeat)>) {
     let mut heartbeats = Vec::with_capacity(taken.len());
     let mut senders = Vec::with_capacity(taken.len());
     for (group, QueuedHeartbeat { heartbeat, answer }) in taken {
@@ -238,5 +242,32 @@ async fn exchange(
         Ok(Ok(_)) => Err(unreachable("the response has another type than the request".to_owned())),
         Ok(Err(error)) => Err(error),
         Err(_) => Err(unreachable(format!("no answer within {} ms", FRAME_TIMEOUT.as_millis()))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::types::RaftVote;
+    use openraft::impls::leader_id_std::LeaderId;
+    use std::collections::BTreeSet;
+
+    #[test]
+    fn all_groups_are_sent_although_each_has_a_new_heartbeat_for_every_frame() {
+        let vote = RaftVote { leader_id: LeaderId { term: 1, voted_for: 1 }, committed: true };
+        let groups = 3 * HEARTBEATS_MAX;
+        let mut queue = SendQueue::default();
+        let mut sent = BTreeSet::new();
+        for _ in 0..3 {
+            for group in 0..groups {
+                let heartbeat =
+                    Heartbeat { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
+                queue
+                    .waiting
+                    .insert(PartitionId::new(group as u64), QueuedHeartbeat { heartbeat, answer: None });
+            }
+            sent.extend(queue.take_frame().into_iter().map(|(group, _)| group));
+        }
+        assert_eq!(sent.len(), groups);
     }
 }

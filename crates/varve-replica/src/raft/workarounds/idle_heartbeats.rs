@@ -81,13 +81,7 @@ impl IdleHeartbeats {
 impl Group {
     /// Sends a heartbeat to each member, if this replica leads.
     pub(super) fn send_heartbeats(&self) {
-        let vote = {
-            let metrics = self.raft_metrics.borrow_watched();
-            if !metrics.state.is_leader() {
-                return;
-            }
-            metrics.vote
-        };
+        let Some(vote) = self.leader_vote(&self.raft_metrics.borrow_watched()) else { return };
         self.update_leadership();
         // A blocked openraft would only accumulate requests.
         if self.is_blocked_by_disk() || self.member_contacts.is_paused() {

@@ -54,9 +54,7 @@ impl Group {
         let this = self.node();
         let metrics = self.raft_metrics.borrow_watched();
         let term = Term::new(metrics.vote.leader_id.term);
-        let is_leader = metrics.state.is_leader()
-            && metrics.vote.committed
-            && metrics.vote.leader_id.voted_for == this.get();
+        let is_leader = self.leader_vote(&metrics).is_some();
         let leader = if is_leader {
             let since = match *leading_since {
                 Some((held, since)) if held == term => since,
@@ -71,6 +69,14 @@ impl Group {
         drop(metrics);
         self.member_contacts.set_quorum_lost(is_leader && leader.is_none());
         self.set_leadership(Leadership { leader, term });
+    }
+
+    /// The vote with which this replica leads, according to openraft. Its metrics show a new leader slightly before
+    /// they show that its vote is committed.
+    pub(super) fn leader_vote(&self, metrics: &RaftServerMetrics<Types>) -> Option<RaftVote> {
+        let vote = metrics.vote;
+        let is_own = vote.committed && vote.leader_id.voted_for == self.node().get();
+        (metrics.state.is_leader() && is_own).then_some(vote)
     }
 
     /// Whether a majority has answered this leader recently. The begin of its leadership counts as an answer.
