@@ -6,6 +6,7 @@ use varve_controller::ScramMechanism;
 use varve_net::host_of;
 
 use super::scram::{ClientFirst, ScramError, ScramExchange, ScramHash};
+use super::throttle::Refusal;
 use super::{Account, Users};
 use crate::boxed;
 use crate::limits::LOGIN_MESSAGE_BYTES_MAX;
@@ -90,6 +91,8 @@ pub enum LoginError {
         /// The failed logins in a row with this name from this host. For the audit log too.
         failures: u32,
     },
+    /// Too many logins with this name from this host are waiting. The password was not checked.
+    Throttled,
 }
 
 impl Login {
@@ -157,7 +160,8 @@ impl Login {
         let check = async { check.await.filter(|_| account.change_in(&view.state()).is_none()) };
         match throttle.check(self.host, &account.name, check).await {
             Ok(answer) => Ok(LoginStep::Done { account, answer }),
-            Err(failures) => {
+            Err(Refusal::Throttled) => Err(LoginError::Throttled),
+            Err(Refusal::WrongPassword(failures)) => {
                 let exists = view.state().user(&account.name).is_some();
                 Err(LoginError::Credentials { user: account.name.to_string(), exists, failures })
             }

@@ -65,6 +65,11 @@ impl SaslLogin {
                     Some(account),
                 );
             }
+            // The password may be right, so the client gets a code after which it tries again.
+            Err(LoginError::Throttled) => {
+                let message = "too many logins of this user from this host are waiting: try again".to_owned();
+                return (failure(ErrorCode::THROTTLING_QUOTA_EXCEEDED, message), None);
+            }
             Err(LoginError::Protocol(reason)) => (String::new(), reason.to_owned(), reason),
             Err(LoginError::Credentials { user, exists, failures }) => {
                 let reason = if exists { "the password is wrong" } else { "the user does not exist" };
