@@ -7,6 +7,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use futures::future::try_join_all;
 use varve_api::time::ms_from_timestamp;
 use varve_api::v1;
@@ -186,10 +187,15 @@ impl Search {
 impl PartitionRecords {
     /// Adds the matching records of a read.
     fn add(&mut self, search: &Search, records: impl Iterator<Item = v1::Record>) {
-        for record in records {
+        for mut record in records {
             self.searched += 1;
             if search.matches(&record) {
-                self.bytes += record.value.as_ref().map_or(0, |value| value.len());
+                // The fields are slices of the response. Without a copy, each match would keep all of it in memory.
+                let headers = record.headers.iter_mut().map(|header| &mut header.value);
+                for field in headers.chain([&mut record.key, &mut record.value]).flatten() {
+                    *field = Bytes::copy_from_slice(&field[..]);
+                    self.bytes += field.len();
+                }
                 self.found.push(record);
             }
         }
@@ -324,6 +330,19 @@ mod tests {
         for malformed in ["", "0", "0:", "0:1,", "0:-1", "x:1", "0:99999999999999999999"] {
             assert_eq!(parse_cursor(malformed), None, "{malformed}");
         }
+    }
+
+    #[test]
+    fn a_match_does_not_keep_its_response_in_memory() {
+        let response = Bytes::from(vec![0_u8; 1000]);
+        let slice = || Some(response.slice(..10));
+        let headers = vec![v1::Header { name: String::new(), value: slice() }];
+        let record = v1::Record { key: slice(), value: slice(), headers, ..v1::Record::default() };
+        let search = Search { topic: TopicName::new("t").expect("a valid name"), key: None, text: None };
+        let mut part = PartitionRecords::default();
+        part.add(&search, std::iter::once(record));
+        assert_eq!((part.found.len(), part.bytes), (1, 30));
+        assert!(response.is_unique());
     }
 
     #[test]
