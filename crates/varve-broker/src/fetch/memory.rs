@@ -26,13 +26,24 @@ pub struct ReadMemory {
     kept: usize,
     /// The bytes that the last read has needed in vain.
     refused: Option<usize>,
+    /// Whether more is only reserved while half of the budget is free.
+    needs_spare: bool,
 }
 
 impl ReadMemory {
     /// For a response of up to `bytes`. See [`ReadMemory::reserve`].
     #[must_use]
     pub fn new(budget: ClientBudget, bytes: usize) -> Self {
-        let mut memory = Self { budget, permit: None, reserved: 0, room: 0, used: 0, kept: 0, refused: None };
+        let mut memory = Self {
+            budget,
+            permit: None,
+            reserved: 0,
+            room: 0,
+            used: 0,
+            kept: 0,
+            refused: None,
+            needs_spare: false,
+        };
         memory.reserve(bytes);
         memory
     }
@@ -42,6 +53,12 @@ impl ReadMemory {
     pub(super) fn for_piece(budget: &ClientBudget) -> Self {
         let bytes = if budget.has_spare() { STREAM_PIECE_BYTES_MAX } else { STREAM_PIECE_BYTES_SMALL };
         Self::new(budget.clone(), bytes)
+    }
+
+    /// For the next piece of a stream. Its client may pause for any time, so that even a large batch leaves the other
+    /// half of the memory to single reads.
+    pub(super) fn for_stream(budget: &ClientBudget) -> Self {
+        Self { needs_spare: true, ..Self::for_piece(budget) }
     }
 
     /// For a small piece of a stream, or one batch of any size. `turn` takes the place of its memory.
@@ -146,6 +163,9 @@ impl ReadMemory {
         if bytes <= self.reserved.max(STREAM_PIECE_BYTES_SMALL) {
             return true;
         }
+        if self.needs_spare && !self.budget.has_spare() {
+            return false;
+        }
         let Some(more) = self.budget.try_reserve(bytes - self.reserved) else { return false };
         match &mut self.permit {
             Some(permit) => permit.merge(more),
@@ -153,5 +173,29 @@ impl ReadMemory {
         }
         self.reserved = bytes;
         true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+
+    use varve_types::BATCH_BYTES_MAX;
+
+    use super::*;
+    use crate::access::Principal;
+    use crate::limits::CONSUME_BUDGET_BYTES;
+    use crate::memory_budget::MemoryBudget;
+
+    #[test]
+    fn paused_streams_leave_memory_for_single_reads() {
+        let budget = MemoryBudget::new(CONSUME_BUDGET_BYTES);
+        let client = budget.client(&Principal::Anonymous, Ipv4Addr::LOCALHOST.into());
+        // All of them begin to read before the first one finds a large batch.
+        let mut streams: Vec<_> = (0..32).map(|_| ReadMemory::for_stream(&client)).collect();
+        for stream in &mut streams {
+            stream.admit(BATCH_BYTES_MAX);
+        }
+        assert!(ReadMemory::for_piece(&client).admit(BATCH_BYTES_MAX));
     }
 }

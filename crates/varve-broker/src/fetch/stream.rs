@@ -121,7 +121,7 @@ impl StreamTask {
     /// its own client has received that.
     async fn read_piece(&mut self) -> Result<Piece, ApiError> {
         if self.budget.has_spare() {
-            let mut memory = ReadMemory::for_piece(&self.budget);
+            let mut memory = ReadMemory::for_stream(&self.budget);
             let piece = self.reader.read(usize::MAX, &mut memory).await?;
             if !memory.is_lacking() {
                 return Ok(Piece { memory: memory.into_permit(), ..piece });
