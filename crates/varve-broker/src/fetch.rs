@@ -321,7 +321,7 @@ impl Broker {
     }
 
     /// Reads one piece of about 1 MiB, or of 64 KiB while slow clients use up much of the memory. At the tail it waits
-    /// at most `max_wait` for new records. [`Piece::memory`] is `None` if the piece has at most 64 KiB.
+    /// at most `max_wait` for new records.
     ///
     /// # Errors
     /// As [`Broker::open_reader`]; if the records cannot be read; `OVERLOADED` if `budget` has no memory for a large
@@ -474,7 +474,9 @@ impl Reader {
         }
         // The policy may have changed during the read.
         self.permission.check().await?;
-        Ok(Piece { records, batches, ..self.empty_piece() })
+        let piece = Piece { records, batches, ..self.empty_piece() };
+        self.count_consumed(&piece);
+        Ok(piece)
     }
 
     /// Reads a piece for a single response.
@@ -483,7 +485,6 @@ impl Reader {
         loop {
             let piece = self.read(usize::MAX, &mut memory).await?;
             if !memory.is_lacking() {
-                self.count_consumed(&piece);
                 return Ok(Piece { memory: memory.into_permit(), ..piece });
             }
             let no_memory =
@@ -519,9 +520,9 @@ impl Reader {
         Piece { records, batches, next_offset, log_start_offset, high_watermark, memory: None }
     }
 
-    /// Counts the records of a piece as consumed. [`Reader::read`] does not, because its caller may discard the piece.
+    /// Counts the records of a piece as consumed.
     #[inline]
-    pub fn count_consumed(&self, piece: &Piece) {
+    fn count_consumed(&self, piece: &Piece) {
         let (mut count, mut bytes) = (piece.records.len() as u64, 0);
         for FetchedRecord { record, .. } in &piece.records {
             bytes += payload_bytes(record);

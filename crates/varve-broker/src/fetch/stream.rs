@@ -99,7 +99,6 @@ impl StreamTask {
             }
             match piece {
                 Ok(piece) if !piece.is_empty() => {
-                    self.reader.count_consumed(&piece);
                     self.metrics.set_position(self.reader.next);
                     slot.send(Ok(StreamEvent::Piece(piece)));
                 }

@@ -297,7 +297,6 @@ impl PartitionRead {
         match self.state {
             State::Open(reader) => {
                 let piece = Piece { batches: self.batches, ..reader.empty_piece() };
-                reader.count_consumed(&piece);
                 let high_watermark = int64(piece.high_watermark.get());
                 FetchablePartitionResponse {
                     partition_index,

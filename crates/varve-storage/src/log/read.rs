@@ -350,8 +350,8 @@ impl LogState {
         entry.is_none_or(|entry| entry.log_id.index < self.durable_below)
     }
 
-    /// Like [`LogInner::read`], from the cache, but at least one batch. `None` if it does not contain `from`, or if the log has failed before
-    /// that record was durable.
+    /// Like [`LogInner::read`], from the cache, but at least one batch. `None` if it does not contain `from`, or if the
+    /// log has failed before that record was durable.
     pub(super) fn read_cached(
         &self,
         from: Offset,
