@@ -34,8 +34,7 @@ pub const SHARD_BYTES_MAX: usize = 12 * 1024 * 1024;
 pub const ASSIGNED_SHARD_BYTES_MAX: usize = 14 * 1024 * 1024;
 
 /// The part of [`SHARD_BYTES_MAX`] that the groups of one subject may take, so that it cannot fill the shard for all
-/// others. Assignments may exceed it as far as they may exceed that limit. It also limits the subject's part of the
-/// memory for classic members.
+/// others. Assignments may exceed it as far as they may exceed that limit.
 pub(crate) const SUBJECT_SHARE_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// Size of a generation of Kafka's classic protocol, in bytes: the metadata and assignments of all members. The command
@@ -46,6 +45,9 @@ pub const GENERATION_BYTES_MAX: usize = 1_000_000;
 /// Memory for the members of a shard that use Kafka's classic protocol, in bytes. Each sends the metadata of all
 /// protocols that it supports.
 pub(crate) const CLASSIC_MEMORY_BYTES_MAX: usize = 64 * 1024 * 1024;
+
+/// The part of [`CLASSIC_MEMORY_BYTES_MAX`] that the groups of one subject may take.
+pub(crate) const SUBJECT_MEMORY_BYTES_MAX: usize = 20 * 1024 * 1024;
 
 /// Protocols that a member of a classic group may support.
 pub(crate) const PROTOCOLS_MAX: usize = 32;

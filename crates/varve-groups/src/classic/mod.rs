@@ -21,7 +21,7 @@ pub use request::{
 
 use crate::limits::{
     CLASSIC_MEMORY_BYTES_MAX, CLASSIC_SESSION_TIMEOUT_MS, GROUP_NAME_BYTES_MAX, MEMBER_ID_BYTES_MAX,
-    PROTOCOLS_MAX, SUBJECT_SHARE_BYTES_MAX,
+    PROTOCOLS_MAX, SUBJECT_MEMORY_BYTES_MAX,
 };
 use crate::usage::Usage;
 use crate::{CommittingMember, ConsumerGroupError, Generation, Group, Groups, Response};
@@ -141,8 +141,11 @@ impl ClassicGroups {
             return limit("the memory for groups, in bytes,", factor * CLASSIC_MEMORY_BYTES_MAX);
         }
         let of_subject = join.subject.as_ref().map_or(0, |subject| self.memory.of(subject));
-        if of_subject > factor * SUBJECT_SHARE_BYTES_MAX {
-            return limit("the memory for this client's groups, in bytes,", factor * SUBJECT_SHARE_BYTES_MAX);
+        if of_subject > factor * SUBJECT_MEMORY_BYTES_MAX {
+            return limit(
+                "the memory for this client's groups, in bytes,",
+                factor * SUBJECT_MEMORY_BYTES_MAX,
+            );
         }
         if member.is_empty() {
             groups.check_limits(&join.group, join.subject.as_ref())?;

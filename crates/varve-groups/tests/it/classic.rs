@@ -758,7 +758,8 @@ fn one_subject_cannot_take_all_memory_for_members() {
         });
         matches!(group.joined(request), Some(Err(ClassicGroupError::LimitReached { .. })))
     };
-    assert!((0..20).any(|number| is_refused("evil", number)));
+    let accepted = (0..100).take_while(|number| !is_refused("evil", *number)).count();
+    assert!((40..60).contains(&accepted), "{accepted} members");
     assert!(!is_refused("good", 0));
 }
 
