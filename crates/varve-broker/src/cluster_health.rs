@@ -27,7 +27,7 @@ const NAMED_MAX: usize = 5;
 /// A follower counts as lagging if it lacks a committed record for this long. Shorter lags are normal.
 const LAG_MS_MAX: u64 = 5_000;
 
-/// A shard of the consumer groups causes a warning if it has this many percent of its limit.
+/// A shard of the consumer groups, or the share of a subject in it, causes a warning if it has this many percent of its limit.
 const SHARD_PERCENT_WARNING: usize = 80;
 
 /// The health of the cluster.
@@ -117,6 +117,7 @@ impl Broker {
         problems.truncate(LISTED_MAX);
         let mut warnings = warnings(&state, self.view.metadata.append_time());
         warnings.extend(filled_shards(&reports, SHARD_PERCENT_WARNING..100));
+        warnings.extend(reports.iter().flat_map(|report| &report.shards).filter_map(filled_share));
         ClusterHealth { summary, controller_leader, reports, problems, warnings }
     }
 
@@ -319,7 +320,7 @@ impl HealthInput<'_> {
 
 /// Describes the shards of the consumer groups whose size, in percent of the limit, is in a range.
 fn filled_shards(reports: &[NodeReport], range: impl RangeBounds<usize>) -> Vec<String> {
-    let describe = |ShardUsage { shard, percent, largest_group }: &ShardUsage| {
+    let describe = |ShardUsage { shard, percent, largest_group, .. }: &ShardUsage| {
         format!(
             "shard {shard} of the consumer groups is {percent} % full, and refuses new groups and members from 100 % on; \
              its largest group is {largest_group:?}"
@@ -327,6 +328,19 @@ fn filled_shards(reports: &[NodeReport], range: impl RangeBounds<usize>) -> Vec<
     };
     let shards = reports.iter().flat_map(|report| &report.shards);
     shards.filter(|shard| range.contains(&shard.percent)).map(describe).collect()
+}
+
+/// Describes the largest share of a subject in a shard, if it is nearly full. If all clients have the same subject, they
+/// reach this limit long before that of the shard.
+fn filled_share(usage: &ShardUsage) -> Option<String> {
+    let (subject, percent) = usage.largest_share.as_ref()?;
+    (*percent >= SHARD_PERCENT_WARNING).then(|| {
+        format!(
+            "the consumer groups of {subject:?} take {percent} % of its share of shard {}; from 100 % on, it cannot add \
+             groups and members",
+            usage.shard
+        )
+    })
 }
 
 /// The first names of `count` in all, and the number of the others.

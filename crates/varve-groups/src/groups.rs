@@ -79,6 +79,13 @@ impl Groups {
         self.usage.total()
     }
 
+    /// The subject whose groups are largest, and their size in percent of its share.
+    #[must_use]
+    pub fn largest_share(&self) -> Option<(Arc<str>, usize)> {
+        let (subject, bytes) = self.usage.largest()?;
+        Some((Arc::clone(subject), bytes * 100 / SUBJECT_SHARE_BYTES_MAX))
+    }
+
     /// Whether a heartbeat would change the state. One that does not can be answered without a command.
     ///
     /// # Errors

@@ -20,6 +20,11 @@ impl Usage {
         self.by_subject.get(subject).copied().unwrap_or_default()
     }
 
+    /// The subject that uses most, with its bytes.
+    pub(crate) fn largest(&self) -> Option<(&Arc<str>, usize)> {
+        self.by_subject.iter().map(|(subject, bytes)| (subject, *bytes)).max_by_key(|(_, bytes)| *bytes)
+    }
+
     pub(crate) fn add(&mut self, subject: Option<&Arc<str>>, bytes: usize) {
         self.total += bytes;
         if let Some(subject) = subject {

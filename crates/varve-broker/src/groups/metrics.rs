@@ -68,6 +68,8 @@ pub struct ShardUsage {
     pub percent: usize,
     /// The name of its largest group; empty if it has none.
     pub largest_group: String,
+    /// The subject whose groups are largest, and their size in percent of its share.
+    pub largest_share: Option<(Arc<str>, usize)>,
 }
 
 /// The metrics of the groups whose shards this node leads. A clone is another handle.
@@ -219,6 +221,7 @@ impl Broker {
                 shard: self.view.state().partition_name(id)?.1,
                 percent: state.size_bytes() * 100 / SHARD_BYTES_MAX,
                 largest_group: largest.map(|(name, _)| name.to_string()).unwrap_or_default(),
+                largest_share: state.largest_share(),
             })
         };
         self.groups.led_shards().into_iter().filter_map(usage).collect()

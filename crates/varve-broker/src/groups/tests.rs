@@ -784,7 +784,8 @@ async fn a_subject_has_a_share_of_a_shard_and_health_reports_a_full_one() {
     while commit(&evil).await.is_ok() {}
     assert!(percent() < 50, "{} %", percent());
     assert_eq!(commit(&evil).await.unwrap_err().reason, Reason::Quota);
-    assert!(!is_reported(&within(broker.cluster_health(&anyone())).await.warnings));
+    let warnings = within(broker.cluster_health(&anyone())).await.warnings;
+    assert!(!is_reported(&warnings) && warnings.iter().any(|line| line.contains("evil")), "{warnings:?}");
 
     while percent() < 90 {
         commit(&anyone()).await.unwrap();
