@@ -579,8 +579,8 @@ mod tests {
     use varve_env::disk::FaultyDisk;
     use varve_env::net::{Network, TcpNetwork};
     use varve_kafka::{
-        FetchPartition, FetchRequest, FetchResponse, FetchTopic, PartitionProduceData, ResponseHeader,
-        TopicProduceData,
+        FetchPartition, FetchRequest, FetchResponse, FetchTopic, OffsetFetchRequest, OffsetFetchRequestTopic,
+        OffsetFetchResponse, PartitionProduceData, ResponseHeader, TopicProduceData,
     };
     use varve_net::{Mux, MuxLimits};
     use varve_telemetry::Telemetry;
@@ -749,5 +749,29 @@ mod tests {
         let response = FetchResponse::decode(&mut answer, VERSION).unwrap();
         let partition = &response.responses[0].partitions[0];
         assert_eq!(partition.error_code, ErrorCode::TOPIC_AUTHORIZATION_FAILED);
+    }
+
+    #[tokio::test]
+    async fn offset_fetch_refuses_only_the_forbidden_topic() {
+        let TestClient { mut stream, access, node: _node, _port } = send_fetch(None, 0).await;
+        tokio::time::resume();
+        read_answer(&mut stream).await;
+        access.authorizer.replace(policy("p, alice, group:billing, describe\np, alice, events, describe\n"));
+        let topic = |name: &str| OffsetFetchRequestTopic {
+            name: name.to_owned(),
+            partition_indexes: vec![0],
+            ..Default::default()
+        };
+        let topics = Some(vec![topic("secrets"), topic("events")]);
+        let request = OffsetFetchRequest { group_id: "billing".to_owned(), topics, ..Default::default() };
+        let header =
+            RequestHeader { api_key: ApiKey::OffsetFetch as i16, api_version: 7, ..Default::default() };
+        stream.write_all_buf(&mut Frame::request(&header, &request)).await.unwrap();
+        let mut answer = read_answer(&mut stream).await;
+        ResponseHeader::decode(&mut answer, ApiKey::OffsetFetch, 7).unwrap();
+        let response = OffsetFetchResponse::decode(&mut answer, 7).unwrap();
+        let codes: Vec<_> = response.topics.iter().map(|topic| topic.partitions[0].error_code).collect();
+        assert_eq!(codes, [ErrorCode::TOPIC_AUTHORIZATION_FAILED, ErrorCode::NONE]);
+        assert_eq!(response.error_code, ErrorCode::NONE);
     }
 }
