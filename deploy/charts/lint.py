@@ -2,7 +2,7 @@
 
     lint.py crd-schemas DIR CRD...     writes the JSON schemas of custom resources to DIR
     lint.py copy-schemas DIR DIR       copies the schemas of Kubernetes, with relative references between the files
-    lint.py check CHARTS [--server-help FILE]
+    lint.py check CHARTS DIR [--server-help FILE]   checks the renderings in DIR
 
 `check` prints each problem on a line, and exits with 1 if it finds any.
 """
@@ -127,8 +127,8 @@ def check_server(where, manifest, known, config):
             problem(f"{where}: {variable['name']} is {path}, but no volume is mounted there")
 
 
-def check(charts, known):
-    """Checks the expected renderings, and that the schema of the values has all settings of the server."""
+def check(charts, rendered, known):
+    """Checks the renderings, and that the schema of the values has all settings of the server."""
     schema = json.loads((charts / "varve/values.schema.json").read_text())
     in_schema = set(schema["properties"]["config"]["properties"])
     if known:
@@ -136,7 +136,7 @@ def check(charts, known):
             problem(f"values.schema.json: `config` lacks the setting {setting}")
         for setting in sorted((in_schema | CHART_SETTINGS) - known):
             problem(f"values.schema.json: {setting} is not a setting of the server")
-    for file in sorted((charts / "golden").glob("*.yaml")):
+    for file in sorted(rendered.glob("*.yaml")):
         manifests = [manifest for manifest in yaml.safe_load_all(file.read_text()) if manifest]
         by_name = {}
         for manifest in manifests:
@@ -164,6 +164,7 @@ def main():
     command.add_argument("target", type=pathlib.Path)
     command = commands.add_parser("check")
     command.add_argument("charts", type=pathlib.Path)
+    command.add_argument("rendered", type=pathlib.Path)
     command.add_argument("--server-help", type=pathlib.Path)
     args = parser.parse_args()
     if args.command == "crd-schemas":
@@ -173,7 +174,7 @@ def main():
         copy_schemas(args.source, args.target)
         return
     known = settings_in(args.server_help) if args.server_help else set()
-    check(args.charts, known)
+    check(args.charts, args.rendered, known)
     for text in problems:
         print(f"chart: {text}", file=sys.stderr)
     sys.exit(1 if problems else 0)
