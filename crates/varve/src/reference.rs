@@ -1,6 +1,8 @@
-//! Tests that the man pages in `deploy/man` and `docs/configuration.md` match the command line. To write them again:
+//! Generates `docs/configuration.md` and the man pages from the command line. The generators are tests, so that the
+//! program does not contain them. To write the files:
 //!
 //!     VARVE_GENERATE=1 cargo test -p varve --lib reference
+//!     VARVE_MAN_DIR=/tmp/man cargo test -p varve --lib man_pages
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -15,8 +17,10 @@ use crate::cli;
 use crate::config::settings;
 
 const REPOSITORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
-/// With this variable set, the tests write the files instead of comparing them.
+/// With this variable set, the test writes `docs/configuration.md` instead of comparing it.
 const WRITE: &str = "VARVE_GENERATE";
+/// With this variable set, the test writes the man pages to that directory. `.ci/package` sets it.
+const MAN_DIR: &str = "VARVE_MAN_DIR";
 const OUT_OF_DATE: &str = "is out of date: run `VARVE_GENERATE=1 cargo test -p varve --lib reference`";
 
 const INTRODUCTION: &str = "\
@@ -51,26 +55,24 @@ fn configuration_page_matches_the_settings() {
 }
 
 #[test]
-fn man_pages_match_the_command_line() {
-    let directory = Path::new(REPOSITORY).join("deploy/man");
-    let current = fs::read_dir(&directory).unwrap().map(|file| file.unwrap());
-    let current: BTreeMap<String, String> = current
-        .map(|file| (file.file_name().into_string().unwrap(), fs::read_to_string(file.path()).unwrap()))
-        .collect();
+fn man_pages_are_generated() {
     // `varve help` needs no pages of its own.
     let mut command = cli::command().disable_help_subcommand(true);
     command.build();
     let mut pages = BTreeMap::new();
     add_man_pages(&command, None, &mut pages);
-    if std::env::var_os(WRITE).is_some() {
-        for name in current.keys().filter(|name| !pages.contains_key(*name)) {
-            fs::remove_file(directory.join(name)).unwrap();
-        }
-        return pages.iter().for_each(|(name, page)| fs::write(directory.join(name), page).unwrap());
+
+    assert!(pages["varve.1"].contains(".SH \"EXIT STATUS\""));
+    let page = &pages["varve-topic-create.1"];
+    for part in [".SH EXAMPLES", ".SH OPTIONS", r"\-\-partitions", r"\fBvarve\-topic\fR(1)"] {
+        assert!(page.contains(part), "{part} is missing in:\n{page}");
     }
-    assert!(pages.keys().eq(current.keys()), "the list of man pages {OUT_OF_DATE}");
-    for (name, page) in &pages {
-        assert!(*page == current[name], "deploy/man/{name} {OUT_OF_DATE}");
+
+    if let Some(directory) = std::env::var_os(MAN_DIR) {
+        fs::create_dir_all(&directory).unwrap();
+        for (name, page) in &pages {
+            fs::write(Path::new(&directory).join(name), page).unwrap();
+        }
     }
 }
 
