@@ -2,9 +2,8 @@
 //!
 //! This crate must not depend on sockets, topics, consumer groups or any other crate of Varve.
 //!
-//! Start reading at `messages.txt`, the table of all messages with their fields and versions. The code in
-//! `src/generated` is generated from it, and checked in. After a change of the table, regenerate the code with
-//! `VARVE_GENERATE=1 cargo test -p varve-kafka generated`. Without the variable, that test compares the code.
+//! Start reading at `messages.txt`, the table of all messages with their fields and versions. The build script
+//! (`build/main.rs`) generates their code from it. `cargo doc -p varve-kafka --open` shows the types and their source.
 //!
 //! # Use
 //!
@@ -55,7 +54,17 @@
 mod error_code;
 mod frame;
 #[allow(missing_docs, reason = "generated code; Kafka's protocol guide describes the fields")]
-mod generated;
+mod generated {
+    use bytes::Bytes;
+
+    use crate::{
+        DecodeError, ErrorCode, Message, Request,
+        message::Versions,
+        primitives::{Decoder, Encoder, Wire},
+    };
+
+    include!(concat!(env!("OUT_DIR"), "/messages.rs"));
+}
 mod message;
 mod primitives;
 

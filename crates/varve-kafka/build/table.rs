@@ -1,6 +1,6 @@
-//! The table of messages, `messages.txt`.
+//! The table of messages, `messages.txt`. The tests also use this module.
 
-use std::{collections::BTreeMap, ops::RangeInclusive, path::Path};
+use std::{collections::BTreeMap, ops::RangeInclusive};
 
 type Versions = RangeInclusive<i16>;
 
@@ -45,8 +45,7 @@ fn versions(text: &str) -> Versions {
 
 impl Table {
     pub(crate) fn read() -> Self {
-        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("messages.txt");
-        let text = std::fs::read_to_string(path).expect("the table is there");
+        let text = include_str!("../messages.txt");
         let mut table = Self { apis: Vec::new(), structs: BTreeMap::new() };
         // The structs around the current line.
         let mut parents: Vec<String> = Vec::new();

@@ -1,112 +1,53 @@
-//! The generator of `src/generated`, and a test that the code there matches the table of messages.
+//! Generates the Rust code of the messages from `messages.txt`. `src/lib.rs` includes the result.
 
-use std::{collections::BTreeMap, fmt::Write, ops::RangeInclusive, path::Path};
+mod table;
+
+use std::{fmt::Write, ops::RangeInclusive, path::Path};
 
 use crate::table::{Api, Field, Table};
 
-/// If this variable is set, the test writes the files instead of comparing them.
-const WRITE: &str = "VARVE_GENERATE";
-
-const HEADER: &str = "// Generated from messages.txt by tests/it/generated.rs.\n\n";
-
-/// The width of a line of code.
-const WIDTH_MAX: usize = 110;
-
-#[test]
-fn generated_code_matches_the_table() {
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/generated");
-    for (name, code) in generate(&Table::read()) {
-        let path = dir.join(&name);
-        if std::env::var_os(WRITE).is_some() {
-            std::fs::write(path, code).expect("written");
-        } else {
-            assert!(
-                std::fs::read_to_string(path).is_ok_and(|checked_in| checked_in == code),
-                "src/generated/{name} differs from messages.txt: run `{WRITE}=1 cargo test -p varve-kafka generated`"
-            );
-        }
+fn main() {
+    println!("cargo::rerun-if-changed=messages.txt");
+    let table = Table::read();
+    let mut code = String::new();
+    api_key_code(&mut code, &table.apis).expect("a string");
+    for api in &table.apis {
+        api_code(&mut code, &table, api).expect("a string");
     }
+    let dir = std::env::var_os("OUT_DIR").expect("Cargo sets OUT_DIR");
+    std::fs::write(Path::new(&dir).join("messages.rs"), code).expect("OUT_DIR is writable");
 }
 
-/// Returns the files with their names: one for each API, and `mod.rs`.
-fn generate(table: &Table) -> BTreeMap<String, String> {
-    let mut files: BTreeMap<_, _> =
-        table.apis.iter().map(|api| (format!("{}.rs", module(api)), api_code(table, api))).collect();
-    files.insert("mod.rs".to_owned(), mod_code(&table.apis));
-    files
-}
-
-fn module(api: &Api) -> String {
-    let mut name = String::new();
-    for letter in api.name.chars() {
-        if letter.is_uppercase() && !name.is_empty() {
-            name.push('_');
-        }
-        name.push(letter.to_ascii_lowercase());
-    }
-    name
-}
-
-/// The modules, and the enum of the APIs with their versions.
-fn mod_code(apis: &[Api]) -> String {
-    let mut modules: Vec<String> = apis.iter().map(module).collect();
-    modules.sort();
-    let mut code = HEADER.to_owned();
-    let mut line = |text: std::fmt::Arguments| writeln!(code, "{text}").expect("a string");
-    for module in &modules {
-        line(format_args!("mod {module};"));
-    }
-    line(format_args!("\nuse bytes::Bytes;\n"));
-    for module in &modules {
-        line(format_args!("pub use {module}::*;"));
-    }
-    line(format_args!(
-        "\nuse crate::{{\n    DecodeError, ErrorCode, Message, Request,\n    message::Versions,\n    \
-         primitives::{{Decoder, Encoder, Wire}},\n}};\n"
-    ));
-    line(format_args!("/// The APIs that this crate knows, with their numbers."));
-    line(format_args!(
-        "#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]\npub enum ApiKey {{"
-    ));
+/// The enum of the APIs with their versions.
+fn api_key_code(code: &mut String, apis: &[Api]) -> std::fmt::Result {
+    writeln!(code, "/// The APIs that this crate knows, with their numbers.")?;
+    writeln!(code, "#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]")?;
+    writeln!(code, "pub enum ApiKey {{")?;
     for api in apis {
-        line(format_args!("    {} = {},", api.name, api.key));
+        writeln!(code, "    {} = {},", api.name, api.key)?;
     }
-    line(format_args!(
-        "}}\n\nimpl ApiKey {{\n    /// All of them.\n    pub const ALL: [Self; {}] = [",
-        apis.len()
-    ));
+    writeln!(code, "}}\n\nimpl ApiKey {{\n    /// All of them.")?;
+    writeln!(code, "    pub const ALL: [Self; {}] = [", apis.len())?;
     for api in apis {
-        line(format_args!("        Self::{},", api.name));
+        writeln!(code, "        Self::{},", api.name)?;
     }
-    line(format_args!("    ];\n\n    pub(crate) fn version_ranges(self) -> Versions {{"));
-    line(format_args!("        let (served, advertised_min, flexible_min) = match self {{"));
-    for api in apis {
-        let flexible =
-            if api.flexible_min == i16::MAX { "i16::MAX".into() } else { api.flexible_min.to_string() };
-        line(format_args!(
-            "            Self::{} => ({:?}, {}, {flexible}),",
-            api.name, api.versions, api.advertised_min
-        ));
+    writeln!(code, "    ];\n\n    pub(crate) fn version_ranges(self) -> Versions {{")?;
+    writeln!(code, "        let (served, advertised_min, flexible_min) = match self {{")?;
+    for Api { name, versions, advertised_min, flexible_min, .. } in apis {
+        writeln!(code, "            Self::{name} => ({versions:?}, {advertised_min}, {flexible_min}),")?;
     }
-    line(format_args!(
-        "        }};\n        Versions {{ served, advertised_min, flexible_min }}\n    }}\n}}"
-    ));
-    code
+    writeln!(code, "        }};\n        Versions {{ served, advertised_min, flexible_min }}\n    }}\n}}")
 }
 
-fn api_code(table: &Table, api: &Api) -> String {
-    let mut code = format!("{HEADER}use super::*;\n");
+fn api_code(code: &mut String, table: &Table, api: &Api) -> std::fmt::Result {
     for name in &api.structs {
-        struct_code(&mut code, api, name, &table.structs[name]).expect("a string");
+        struct_code(code, api, name, &table.structs[name])?;
     }
     let name = &api.name;
     for message in ["Request", "Response"] {
-        write!(code, "\nimpl Message for {name}{message} {{\n    const API: ApiKey = ApiKey::{name};\n}}\n")
-            .expect("a string");
+        write!(code, "\nimpl Message for {name}{message} {{\n    const API: ApiKey = ApiKey::{name};\n}}\n")?;
     }
     write!(code, "\nimpl Request for {name}Request {{\n    type Response = {name}Response;\n}}\n")
-        .expect("a string");
-    code
 }
 
 fn struct_code(code: &mut String, api: &Api, name: &str, fields: &[Field]) -> std::fmt::Result {
@@ -171,21 +112,13 @@ fn struct_code(code: &mut String, api: &Api, name: &str, fields: &[Field]) -> st
     write!(code, "    }}\n}}\n")
 }
 
-/// Writes a struct literal as rustfmt does: on one line if it fits, or else after a line break.
+/// Writes a struct literal.
 fn literal(
     code: &mut String,
     before: &str,
     fields: impl Iterator<Item = String>,
     after: &str,
 ) -> std::fmt::Result {
-    let fields: Vec<String> = fields.collect();
-    let line = format!("Self {{ {} }}{after}", fields.join(", "));
-    if 8 + before.len() + line.len() <= WIDTH_MAX {
-        return writeln!(code, "        {before}{line}");
-    }
-    if !before.is_empty() && 12 + line.len() <= WIDTH_MAX {
-        return writeln!(code, "        {}\n            {line}", before.trim_end());
-    }
     writeln!(code, "        {before}Self {{")?;
     for field in fields {
         writeln!(code, "            {field},")?;
