@@ -5,10 +5,6 @@
 //!
 //! This crate must never depend on gRPC, protobuf, HTTP or the command line. Start reading at [`Broker`], then
 //! `produce`, `fetch` and `replicas`.
-//!
-//! `cargo build --release` does not optimize this crate, because little of it is on the path of records. `varve-server`,
-//! which is optimized, compiles the functions on that path: they are `async` without `#[boxed]`, or marked as
-//! `#[inline]`. Requests that other nodes forward are served without optimization.
 
 pub mod access;
 mod admin;

@@ -32,7 +32,7 @@ pub use varve_broker::ClusterError;
 pub use varve_broker::cluster::NodeIdentity;
 
 /// Faster than the allocator of glibc, and returns freed memory to the system by itself. That of musl has one global
-/// lock. It is defined here because release builds optimize this crate, unlike `varve`.
+/// lock. It is defined here, so that every program that runs a node uses it.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
