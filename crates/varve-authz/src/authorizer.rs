@@ -126,7 +126,6 @@ impl Authorizer {
         f(&self.current().policy)
     }
 
-    #[inline]
     fn current(&self) -> Arc<CachedPolicy> {
         Arc::clone(&self.0.current.read().unwrap_or_else(PoisonError::into_inner))
     }

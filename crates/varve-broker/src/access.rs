@@ -99,7 +99,6 @@ impl RequestContext {
     ///
     /// # Errors
     /// `PERMISSION_DENIED`, which is also written to the audit log.
-    #[inline]
     pub async fn authorize(&self, action: Action, topic: &str) -> Result<(), ApiError> {
         self.authorize_object(action, Object::Topic(topic)).await
     }
@@ -108,7 +107,6 @@ impl RequestContext {
     ///
     /// # Errors
     /// `PERMISSION_DENIED`, which is also written to the audit log.
-    #[inline]
     pub async fn authorize_object(&self, action: Action, object: Object<'_>) -> Result<(), ApiError> {
         match &self.principal {
             Principal::Anonymous | Principal::Node { .. } => Ok(()),

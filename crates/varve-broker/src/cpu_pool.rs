@@ -37,7 +37,6 @@ pub enum Effort {
 impl Effort {
     /// The effort to validate the bytes that a client has sent as a batch.
     #[must_use]
-    #[inline]
     pub(crate) fn to_validate(encoded: &[u8]) -> Self {
         match Batch::peek_compression(encoded) {
             // Bytes without a valid header are refused at once.
@@ -56,7 +55,6 @@ impl Effort {
         }
     }
 
-    #[inline]
     fn is_small(self) -> bool {
         match self {
             Self::Plain(bytes) => bytes <= INLINE_BYTES_MAX,

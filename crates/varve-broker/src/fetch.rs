@@ -152,7 +152,6 @@ struct ByteLimit {
 impl ByteLimit {
     /// Counts the bytes of a record or batch. Returns false if they exceed the limit, but never for the first one, so
     /// that a client always makes progress.
-    #[inline]
     fn spend(&mut self, bytes: usize) -> bool {
         let is_first = !self.has_returned_any;
         self.has_returned_any = true;
@@ -446,7 +445,6 @@ impl Broker {
 impl Reader {
     /// Whether the read has reached a bound.
     #[must_use]
-    #[inline]
     pub fn has_ended(&self) -> bool {
         self.ended || self.until.is_some_and(|until| self.next >= until)
     }
@@ -521,7 +519,6 @@ impl Reader {
     }
 
     /// Counts the records of a piece as consumed.
-    #[inline]
     fn count_consumed(&self, piece: &Piece) {
         let (mut count, mut bytes) = (piece.records.len() as u64, 0);
         for FetchedRecord { record, .. } in &piece.records {
@@ -710,7 +707,6 @@ fn unpack(batch: &Batch, next: Offset) -> Result<(OwnedRecords, usize), BatchErr
 }
 
 /// The size of a record's key, value and headers.
-#[inline]
 fn payload_bytes(record: &Record) -> usize {
     let len = |bytes: &Option<Bytes>| bytes.as_ref().map_or(0, Bytes::len);
     let headers = record.headers.iter().map(|header| header.name.len() + len(&header.value));

@@ -131,7 +131,6 @@ impl MemoryPermit {
     }
 
     /// Releases what exceeds this many bytes.
-    #[inline]
     pub fn shrink(&mut self, bytes: usize) {
         for permit in [&mut self.of_client, &mut self.for_large, &mut self.of_node].into_iter().flatten() {
             drop(permit.split(permit.num_permits().saturating_sub(bytes)));
@@ -170,7 +169,6 @@ impl MemoryBudget {
 
     /// The budget of a client.
     #[must_use]
-    #[inline]
     pub fn client(&self, principal: &Principal, addr: IpAddr) -> ClientBudget {
         self.share_of(match principal {
             Principal::Subject(subject) => Client::Subject(Arc::clone(&subject.name)),
@@ -178,7 +176,6 @@ impl MemoryBudget {
         })
     }
 
-    #[inline]
     pub(crate) fn share_of(&self, client: Client) -> ClientBudget {
         let mut clients = self.0.clients.lock().unwrap_or_else(PoisonError::into_inner);
         let free = clients.free_of(client, self.0.share_bytes);
@@ -223,7 +220,6 @@ impl ClientBudget {
 
     /// Reserves memory for a request or response, if there is enough.
     #[must_use]
-    #[inline]
     pub fn try_reserve(&self, bytes: usize) -> Option<MemoryPermit> {
         let bytes = self.permits(bytes);
         let take = |free: &Arc<Semaphore>| Arc::clone(free).try_acquire_many_owned(bytes).ok();
@@ -236,14 +232,12 @@ impl ClientBudget {
 
     /// Whether at least half of the memory is free. Requests that can do with less should leave the rest to others.
     #[must_use]
-    #[inline]
     pub fn has_spare(&self) -> bool {
         self.free.available_permits() >= self.node.share_bytes / 2
             && self.node.free.available_permits() >= self.node.bytes / 2
     }
 
     /// The permits for a request. One that is larger than the budget takes all of it.
-    #[inline]
     fn permits(&self, bytes: usize) -> u32 {
         u32::try_from(bytes.min(self.node.share_bytes)).unwrap_or(u32::MAX)
     }

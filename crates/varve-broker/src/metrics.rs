@@ -18,7 +18,6 @@ pub struct RecordCounters {
 }
 
 impl RecordCounters {
-    #[inline]
     fn add(&self, records: u64, bytes: usize) {
         self.records.fetch_add(records, Ordering::Relaxed);
         self.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
@@ -89,7 +88,6 @@ impl TopicTraffic {
     }
 
     /// Counts a batch that was appended.
-    #[inline]
     pub(crate) fn count_produced(&self, records: u32, bytes: usize) {
         for counters in [&*self.total, &self.own] {
             counters.produced.add(records.into(), bytes);

@@ -34,7 +34,6 @@ impl Broker {
     ///
     /// # Errors
     /// `PERMISSION_DENIED`; if there is no such topic.
-    #[inline]
     pub async fn topic_to_produce(&self, ctx: &RequestContext, topic: &str) -> Result<Arc<Topic>, ApiError> {
         ctx.authorize(Action::Produce, topic).await?;
         self.topics.get_or_create(ctx, topic).await
@@ -44,7 +43,6 @@ impl Broker {
     ///
     /// # Errors
     /// `INVALID_BATCH`, or that a limit of the topic is exceeded.
-    #[inline]
     pub async fn decode_batch(
         &self,
         ctx: &RequestContext,
@@ -80,7 +78,6 @@ impl Broker {
     ///
     /// # Errors
     /// Why the batch was not appended, or that the outcome is unknown ([`ApiError::may_have_happened`]).
-    #[inline]
     pub async fn produce(
         &self,
         ctx: &RequestContext,
@@ -120,7 +117,6 @@ impl Broker {
 
     /// Checks that no newer instance of a named producer was started. The log itself rejects the former instance only
     /// after the first batch of the newer one. This node can learn of new instances with a delay.
-    #[inline]
     pub(crate) fn check_epoch(&self, batch: &Batch) -> Result<(), ProduceError> {
         let Some((id, found, _)) = batch.producer() else { return Ok(()) };
         let newest = if id.is_named() { self.view.state().producer_epoch(id) } else { None };
@@ -172,7 +168,6 @@ impl FailedProduce {
 type Outcome = Result<Produced, FailedProduce>;
 
 /// Waits for the outcome of a batch on this node's replica, and counts the batch in the metrics.
-#[inline]
 pub(crate) async fn local_outcome(
     target: &TopicPartition,
     size: BatchSize,
@@ -267,7 +262,6 @@ impl ProduceSession {
     ///
     /// # Errors
     /// Why the batch was not sent.
-    #[inline]
     pub async fn send(
         &mut self,
         target: TopicPartition,
@@ -280,7 +274,6 @@ impl ProduceSession {
         Ok(PendingProduce { pipeline, target, _node: node })
     }
 
-    #[inline]
     fn pipeline(&mut self, id: PartitionId) -> Arc<Pipeline> {
         if self.pipelines.len() >= PIPELINES_MAX {
             self.pipelines.retain(|_, pipeline| Arc::strong_count(pipeline) > 1);
@@ -295,7 +288,6 @@ impl PendingProduce {
     ///
     /// # Errors
     /// As [`Broker::produce`].
-    #[inline]
     pub async fn wait(self) -> Result<Produced, ApiError> {
         let Self { pipeline, target, _node } = self;
         let batch = pipeline.sent().pop_front().expect("each batch is waited for once, in its turn");
@@ -320,7 +312,6 @@ impl Pipeline {
     }
 
     /// The partition's leader, and the partition with its topic as of now.
-    #[inline]
     async fn leader(self: &Arc<Self>, target: &TopicPartition) -> Result<(TopicPartition, Route), ApiError> {
         let router = Router::new(&self.broker, &self.ctx, target);
         let is_leaderless = self.is_leaderless.load(Ordering::Relaxed);
@@ -351,7 +342,6 @@ impl Pipeline {
 
     /// Locks `node` for a batch with this route. If the earlier batches went to another node, first waits until they
     /// are answered.
-    #[inline]
     async fn lock_node(&self, route: &Route) -> OwnedRwLockReadGuard<Option<NodeId>> {
         let node = match route {
             Route::Local(_) => self.broker.view.this(),
@@ -367,7 +357,6 @@ impl Pipeline {
         locked.downgrade()
     }
 
-    #[inline]
     async fn send(&self, target: &TopicPartition, route: Route, produce: Produce) {
         let _lock = self.send_lock.lock().await;
         let batch = self.send_locked(target, route, produce).await;
@@ -375,7 +364,6 @@ impl Pipeline {
     }
 
     /// Sends a batch. The caller holds `send_lock`.
-    #[inline]
     async fn send_locked(&self, target: &TopicPartition, route: Route, produce: Produce) -> SentBatch {
         match route {
             Route::Local(replica) => {
@@ -396,7 +384,6 @@ impl Pipeline {
         }
     }
 
-    #[inline]
     async fn wait_for_outcome(&self, target: &TopicPartition, batch: SentBatch) -> Outcome {
         match batch {
             SentBatch::Local(pending, size) => local_outcome(target, size, pending.wait_or_return()).await,
@@ -453,7 +440,6 @@ impl Pipeline {
         outcome
     }
 
-    #[inline]
     fn sent(&self) -> std::sync::MutexGuard<'_, VecDeque<SentBatch>> {
         self.sent.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -75,7 +75,6 @@ impl RouteChanges {
 }
 
 impl<'a> Router<'a> {
-    #[inline]
     pub(crate) fn new(broker: &'a Broker, ctx: &RequestContext, target: &TopicPartition) -> Self {
         let deadline = Instant::now() + LEADER_TIMEOUT;
         let (target, may_forward) = (target.clone(), ctx.may_forward);
@@ -97,7 +96,6 @@ impl<'a> Router<'a> {
     ///
     /// # Errors
     /// `NOT_LEADER` if another node leads, and the request may not be forwarded; `NO_LEADER`.
-    #[inline]
     pub(crate) async fn leader(&mut self) -> Result<Route, ApiError> {
         loop {
             match self.broker.current_leader(&self.target)? {
@@ -241,7 +239,6 @@ impl Broker {
     ///
     /// # Errors
     /// If this node has the only replica, and could not open it.
-    #[inline]
     pub(crate) fn current_leader(&self, target: &TopicPartition) -> Result<Option<Route>, ApiError> {
         let Some(id) = target.id() else { return Ok(None) };
         let replica = match target.replica() {

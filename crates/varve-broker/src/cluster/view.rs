@@ -89,7 +89,6 @@ impl ClusterInfo {
 impl ClusterView {
     /// This node.
     #[must_use]
-    #[inline]
     pub fn this(&self) -> NodeId {
         self.identity.node_id
     }

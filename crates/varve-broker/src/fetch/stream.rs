@@ -31,7 +31,6 @@ impl Reader {
     ///
     /// Large pieces reserve memory from `budget` until the client has received them. While much of it is in use, pieces
     /// are small, and need none.
-    #[inline]
     pub fn stream(
         self,
         heartbeat: Option<Duration>,

@@ -129,7 +129,6 @@ impl Topics {
 
     /// A topic that this node knows.
     #[must_use]
-    #[inline]
     pub fn known(&self, name: &str) -> Option<Arc<Topic>> {
         self.published.borrow().topics.get(name).cloned()
     }
@@ -171,7 +170,6 @@ impl Topics {
     ///
     /// # Errors
     /// `TOPIC_NOT_FOUND`; `NO_LEADER` if the controller has no leader; `INVALID_TOPIC_NAME` if the topic is internal.
-    #[inline]
     pub async fn get(&self, name: &str) -> Result<Arc<Topic>, ApiError> {
         let topic = self.get_any(name).await?;
         if topic.definition.is_internal() {
@@ -184,7 +182,6 @@ impl Topics {
     ///
     /// # Errors
     /// `TOPIC_NOT_FOUND`; `NO_LEADER` if the controller has no leader.
-    #[inline]
     pub async fn get_any(&self, name: &str) -> Result<Arc<Topic>, ApiError> {
         if let Some(topic) = self.known(name) {
             return Ok(topic);
@@ -217,7 +214,6 @@ impl Topics {
     ///
     /// # Errors
     /// As [`Topics::get`] and [`Topics::create`].
-    #[inline]
     pub async fn get_or_create(&self, ctx: &RequestContext, name: &str) -> Result<Arc<Topic>, ApiError> {
         match self.get(name).await {
             Err(error) if error.reason == Reason::TopicNotFound && self.defaults.auto_create => {

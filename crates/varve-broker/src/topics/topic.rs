@@ -102,7 +102,6 @@ impl Topic {
 
     /// The number of partitions, at least 1.
     #[must_use]
-    #[inline]
     pub fn partition_count(&self) -> u32 {
         count(&self.replicas)
     }
@@ -117,7 +116,6 @@ impl Topic {
     ///
     /// # Errors
     /// `PARTITION_NOT_FOUND`.
-    #[inline]
     pub fn partition(self: &Arc<Self>, partition: u32) -> Result<TopicPartition, ApiError> {
         if partition < self.partition_count() {
             return Ok(TopicPartition { topic: Arc::clone(self), partition });
@@ -207,7 +205,6 @@ impl Topic {
 
 impl TopicPartition {
     /// The partition's id in the cluster. Never `None` for a partition from [`Topic::partition`].
-    #[inline]
     pub(crate) fn id(&self) -> Option<PartitionId> {
         self.topic.definition.partitions.get(self.partition as usize).copied()
     }

@@ -76,11 +76,6 @@ impl ConsumedBatch {
     /// # Errors
     /// If the batch cannot be decompressed within the default [`Limits`], or a record is malformed.
     pub fn for_each(&self, mut each: impl FnMut(RecordRef<'_>)) -> Result<(), ClientError> {
-        // Not generic, so that the decoder is optimized even if the caller is not.
-        self.visit(&mut each)
-    }
-
-    fn visit(&self, each: &mut dyn FnMut(RecordRef<'_>)) -> Result<(), ClientError> {
         let records = self.batch.records(&Limits::default()).map_err(|error| self.damaged(error))?;
         for record in &records {
             let record = record.map_err(|error| self.damaged(error))?;
