@@ -2,6 +2,7 @@
 //!
 //! [`settings`] declares the settings, [`sources`] reads them, and [`ServerConfig`] is the checked result.
 
+mod file;
 pub(crate) mod settings;
 mod sources;
 

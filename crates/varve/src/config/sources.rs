@@ -3,16 +3,14 @@
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::ffi::{OsStr, OsString};
-use std::fmt;
 use std::path::{Path, PathBuf};
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Args, Command, FromArgMatches};
-use serde::de::{MapAccess, Visitor};
-use serde::{Deserialize, Deserializer};
-use serde_saphyr::{MessageFormatter, Spanned, UserMessageFormatter};
+use saphyr_parser::Marker;
 
+use super::file::{self, Entry};
 use super::settings::{ServerSettings, arguments, command, is_list, join, key};
 use crate::context::CLIENT_VARIABLES;
 use crate::failure::{Exit, Failure};
@@ -138,16 +136,13 @@ impl Sources {
             // Also if the file does not exist: the setting `config-file` is wrong.
             Failure { exit: Exit::Usage, ..failure }
         })?;
-        let place = |location: serde_saphyr::Location| {
-            format!("{}:{}:{}", path.display(), location.line(), location.column())
-        };
-        let file: Option<FileSettings> = serde_saphyr::from_str(&text).map_err(|error| {
-            let place = error.location().map_or_else(|| path.display().to_string(), place);
-            let problem = UserMessageFormatter.format_message(error.without_snippet());
-            Failure::usage(format!("{place}: {problem}")).hint("write one `key: value` per line")
+        let place = |at: &Marker| format!("{}:{}:{}", path.display(), at.line(), at.col() + 1);
+        let entries = file::parse(&text, |name| find(known, name).is_some_and(is_list)).map_err(|error| {
+            Failure::usage(format!("{}: {}", place(error.marker()), error.info()))
+                .hint("write one `key: value` per line")
         })?;
-        for (name, value) in file.unwrap_or_default().0 {
-            let (place, name) = (place(name.referenced), name.value);
+        for Entry { key: name, at, value } in entries {
+            let place = place(&at);
             if name == CONFIG_FILE || find(known, &name).is_none() {
                 return Err(unknown(&place, &name, known));
             }
@@ -180,55 +175,6 @@ fn is_service_link(name: &str, value: &str) -> bool {
         || name.contains("_SERVICE_PORT_")
         || (name.ends_with("_PORT") && is_url)
         || name.split_once("_PORT_").is_some_and(begins_with_port)
-}
-
-/// The settings of a configuration file, each with the position of its key. `None` is a key without a value.
-#[derive(Debug, Default)]
-struct FileSettings(Vec<(Spanned<String>, Option<String>)>);
-
-/// The value of a setting that takes several.
-#[derive(Deserialize)]
-#[serde(untagged, expecting = "expected a value or a list of values")]
-enum OneOrMany {
-    One(String),
-    Many(Vec<String>),
-}
-
-impl<'de> Deserialize<'de> for FileSettings {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct SettingsVisitor;
-
-        impl<'de> Visitor<'de> for SettingsVisitor {
-            type Value = FileSettings;
-
-            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("settings")
-            }
-
-            // Values are read as text, exactly as they are written: `8400` and `true`, too.
-            fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<FileSettings, A::Error> {
-                let known = arguments();
-                let mut settings = FileSettings::default();
-                while let Some(name) = map.next_key::<Spanned<String>>()? {
-                    let value = if find(&known, &name.value).is_some_and(is_list) {
-                        match map.next_value::<Option<OneOrMany>>()? {
-                            None => None,
-                            Some(OneOrMany::One(value)) => Some(value),
-                            // Without values, as written by templates, the setting is not given.
-                            Some(OneOrMany::Many(values)) if values.is_empty() => continue,
-                            Some(OneOrMany::Many(values)) => Some(values.join(",")),
-                        }
-                    } else {
-                        map.next_value()?
-                    };
-                    settings.0.push((name, value));
-                }
-                Ok(settings)
-            }
-        }
-
-        deserializer.deserialize_map(SettingsVisitor)
-    }
 }
 
 impl Args for ServerFlags {
@@ -344,14 +290,16 @@ mod tests {
     #[test]
     fn errors_in_a_file_have_line_and_column() {
         for (text, expected) in [
-            ("data-dir: /tmp/v\nlog-level:\n  a: b\n", "v.yaml:3:3: expected string"),
-            ("log-level: [a]\n", "v.yaml:1:12: expected string"),
-            ("start-join-addrs:\n  - [a]\n", "v.yaml:2:3: expected a value or a list of values"),
+            ("data-dir: /tmp/v\nlog-level:\n  a: b\n", "v.yaml:3:3: expected a single value"),
+            ("log-level: [a]\n", "v.yaml:1:12: expected a single value"),
+            ("start-join-addrs:\n  - [a]\n", "v.yaml:2:5: expected a value or a list of values"),
             ("rack: 1\nrack: 2\n", "v.yaml:2:1: duplicate"),
             ("data-dir: a\nrack:\n", "v.yaml:2:1: rack: it has no value"),
             ("just words\n", "v.yaml:1:1: expected"),
             ("- a\n", "v.yaml:1:1: expected"),
             ("rack: 'x\n", "v.yaml:1:7: unclosed quote"),
+            ("rack: 'x\nnode-name: a\n", "v.yaml:1:7: unclosed quote"),
+            ("rack: a\n---\nnode-name: a\n", "v.yaml:3:1: expected only one document"),
             (
                 "data-dir: /file\n\nretention-byte: 5\n",
                 "v.yaml:3:1: unknown setting \"retention-byte\": did you mean \"retention-bytes\"?",
