@@ -13,7 +13,6 @@ use varve_replica::{Consistency, GroupError, GroupMembers, Partition, Progress, 
 use varve_types::{ApiError, NodeId, Offset, PartitionId, Reason, Term, Timestamp, meta};
 
 use crate::access::{Principal, RequestContext};
-use crate::boxed;
 use crate::broker::Broker;
 use crate::cluster::{JoinedCluster, NodeRegistration, hand_over};
 use crate::error::{group_error, metadata_error, node_not_found, timed_out, unexpected_response};
@@ -53,7 +52,6 @@ impl Broker {
     ///
     /// # Errors
     /// `OFFSET_BEYOND_TAIL`; if the partition has no leader.
-    #[boxed]
     pub async fn trim(
         &self,
         ctx: &RequestContext,
@@ -104,7 +102,6 @@ impl Broker {
     ///
     /// # Errors
     /// If there is no leader at present, or no such replica that is fit to lead.
-    #[boxed]
     pub async fn transfer_leadership(
         &self,
         ctx: &RequestContext,
@@ -153,7 +150,6 @@ impl Broker {
     ///
     /// # Errors
     /// `CHANGE_REFUSED` if the partition has a leader, the others may still have a majority, or no replica is suitable.
-    #[boxed]
     pub async fn recover_partition(
         &self,
         target: &TopicPartition,
@@ -387,7 +383,6 @@ impl Broker {
 
     /// Transfers all leadership of this node to other nodes before it stops. Returns when each transfer has succeeded
     /// or failed.
-    #[boxed]
     pub async fn hand_over_leadership(&self) {
         let partitions = self.topics.open_replicas().into_iter().map(|(_, replica)| replica);
         let replicas = partitions.chain([self.view.metadata.partition().clone()]);
@@ -429,7 +424,6 @@ impl Broker {
     }
 
     /// As [`Broker::describe`], but also asks other nodes for the leaders that this node does not know.
-    #[boxed]
     pub async fn describe_with_leaders(&self, topics: &[Arc<Topic>]) -> Vec<Vec<PartitionDescription>> {
         let mut described: Vec<_> = topics.iter().map(|topic| self.describe(topic)).collect();
         let mut leaderless: BTreeMap<PartitionId, &mut PartitionDescription> = BTreeMap::new();
@@ -532,7 +526,6 @@ impl Broker {
 
     /// As [`Broker::describe_with_leaders`], with the reports of the other nodes that answer in time. Each size is
     /// that of the leader, or of another replica if the leader does not answer.
-    #[boxed]
     pub async fn describe_with_reports(&self, topic: &Arc<Topic>) -> Vec<PartitionDescription> {
         let described = self.describe_with_leaders(std::slice::from_ref(topic)).await.pop();
         let mut described = described.unwrap_or_default();
@@ -566,7 +559,6 @@ impl Broker {
     ///
     /// # Errors
     /// `NO_LEADER`; `NOT_LEADER` if another node leads it, and the request may not be forwarded.
-    #[boxed]
     pub async fn leader_of(&self, ctx: &RequestContext, target: &TopicPartition) -> Result<NodeId, ApiError> {
         Ok(match Router::new(self, ctx, target).leader().await? {
             Route::Local(_) => self.view.this(),
@@ -579,7 +571,6 @@ impl Broker {
     /// # Errors
     /// `NODE_NAME_TAKEN`; `CHANGE_REFUSED` while it is unknown whether the node that had the name still runs; if the
     /// caller may not register a node of this name; if the name was removed, and the cluster has certificates.
-    #[boxed]
     pub async fn add_node(
         &self,
         ctx: &RequestContext,
@@ -647,7 +638,6 @@ impl Broker {
     ///
     /// # Errors
     /// `NODE_NOT_FOUND`; if the other nodes cannot take the replicas.
-    #[boxed]
     pub async fn decommission(&self, node: NodeId, cancel: bool) -> Result<(), ApiError> {
         self.topics.change_metadata(Command::DrainNode { node, drain: !cancel }).await?;
         match cancel {
@@ -674,7 +664,6 @@ impl Broker {
     ///
     /// # Errors
     /// `NODE_NOT_FOUND`; `CHANGE_REFUSED` if the node is lost.
-    #[boxed]
     pub async fn maintain(&self, node: NodeId, duration_ms: u64) -> Result<(), ApiError> {
         let started_ms = Timestamp::default();
         self.topics.change_metadata(Command::MaintainNode { node, started_ms, duration_ms }).await?;
@@ -687,7 +676,6 @@ impl Broker {
 
     /// The topics that the caller may see, sorted by name and beginning after the name `after`, and whether there are
     /// more.
-    #[boxed]
     pub async fn list_topics(
         &self,
         ctx: &RequestContext,

@@ -13,7 +13,6 @@ use varve_replica::{GroupTiming, Peers};
 use varve_storage::Storage;
 use varve_types::{ApiError, Reason};
 
-use crate::boxed;
 use crate::cluster::{ClusterClient, ClusterView, ServerList};
 use crate::cpu_pool::CpuPool;
 use crate::forward::Forwarder;
@@ -188,7 +187,6 @@ impl Broker {
     }
 
     /// Stops this node's replicas of all Raft groups, that of the controller last.
-    #[boxed]
     pub async fn stop(&self) {
         let replicas = self.topics.open_replicas();
         drop(futures::future::join_all(replicas.iter().map(|(_, replica)| replica.stop())).await);

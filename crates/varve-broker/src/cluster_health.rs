@@ -10,7 +10,6 @@ use varve_controller::{Health, Metadata, PartitionCount, controller_voters_wante
 use varve_types::{ApiError, NodeId, PartitionId, Timestamp};
 
 use crate::access::RequestContext;
-use crate::boxed;
 use crate::broker::Broker;
 use crate::forward::PeerRequest;
 use crate::groups::ShardUsage;
@@ -83,7 +82,6 @@ pub struct UnopenedReplica {
 
 impl Broker {
     /// Reports the health of the cluster. The other nodes are asked if the request may be forwarded.
-    #[boxed]
     pub async fn cluster_health(&self, ctx: &RequestContext) -> ClusterHealth {
         let mut reports = vec![self.node_report().await];
         let mut silent = Vec::new();

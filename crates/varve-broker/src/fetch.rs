@@ -28,7 +28,6 @@ use varve_types::{
 
 use self::local_replica::wait_until_current;
 use crate::access::{Permission, RequestContext};
-use crate::boxed;
 use crate::broker::Broker;
 use crate::cpu_pool::Effort;
 use crate::error::overloaded;
@@ -355,7 +354,6 @@ impl Broker {
     ///
     /// # Errors
     /// `NOT_LEADER` or `NO_LEADER` if this node has no replica, or the leader does not answer.
-    #[boxed]
     pub async fn local_progress(
         &self,
         ctx: &RequestContext,
@@ -375,7 +373,6 @@ impl Broker {
     ///
     /// # Errors
     /// If no replica can be read.
-    #[boxed]
     pub async fn tail(
         &self,
         ctx: &RequestContext,

@@ -29,11 +29,6 @@ mod test_cluster;
 pub mod topics;
 pub mod users;
 
-/// Makes an `async fn` return a boxed future, so that this crate compiles its body. The compiler adds the body of any
-/// other `async fn` to the crates that call it, which takes long where they are optimized. For public functions that are
-/// not on the path of records.
-use async_recursion::async_recursion as boxed;
-
 pub use access::{Principal, RequestContext};
 pub use admin::PartitionDescription;
 pub use broker::{Broker, BrokerConfig, Shutdown};

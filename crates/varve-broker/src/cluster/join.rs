@@ -15,7 +15,6 @@ use super::addresses::next_change;
 use super::identity::{KnownPeer, NodeFile, NodeIdentity};
 use super::members::{GossipMembers, MemberNode};
 use super::view::{ClusterInfo, ServerInfo};
-use crate::boxed;
 use crate::error::ClusterError;
 
 /// Longest wait for one node's answer to a request to join. It includes that node's wait for the controller's leader.
@@ -75,7 +74,6 @@ pub struct InitRequest {
 ///
 /// # Errors
 /// If the cluster does not accept a node of this version, or a running node has its name.
-#[boxed]
 pub async fn join_or_create(
     members: &GossipMembers,
     client: &dyn ClusterClient,

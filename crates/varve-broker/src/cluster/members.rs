@@ -11,7 +11,6 @@ use varve_types::NodeId;
 
 use super::addresses::next_change;
 use super::identity::NodeIdentity;
-use crate::boxed;
 
 /// Names of the tags that nodes publish by gossip.
 const CLUSTER: &str = "cluster";
@@ -83,7 +82,6 @@ impl GossipMembers {
     }
 
     /// Waits for a short time until gossip shows a live node of any cluster. Call it before you create a cluster.
-    #[boxed]
     pub async fn wait_for_a_node(&self) -> Option<MemberNode> {
         self.membership.as_ref()?;
         let mut changes = self.changes();
@@ -166,7 +164,6 @@ impl GossipMembers {
     }
 
     /// Publishes this node's identity by gossip, and whether its disk is full. It may take two seconds.
-    #[boxed]
     pub async fn announce(&self, identity: &NodeIdentity, is_disk_full: bool) {
         let Some(membership) = &self.membership else { return };
         let tags = Self::tags(Some(identity), &self.rpc_addr).and_then(|mut tags| {
@@ -200,7 +197,6 @@ impl GossipMembers {
     }
 
     /// Announces that this node leaves for good.
-    #[boxed]
     pub async fn leave(&self) {
         if let Some(membership) = &self.membership {
             membership.leave().await;
@@ -208,7 +204,6 @@ impl GossipMembers {
     }
 
     /// Announces that this node stops, so that the other nodes do not rely on it until it is back.
-    #[boxed]
     pub async fn announce_stop(&self) {
         if let Some(membership) = &self.membership {
             membership.announce_stop().await;
@@ -216,7 +211,6 @@ impl GossipMembers {
     }
 
     /// Stops gossip.
-    #[boxed]
     pub async fn shutdown(&self) {
         if let Some(membership) = &self.membership {
             membership.shutdown().await;

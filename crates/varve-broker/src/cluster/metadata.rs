@@ -23,7 +23,6 @@ use super::addresses::AddressBook;
 use super::identity::{FOUNDER, NodeIdentity};
 use super::join::ClusterClient;
 use super::view::{ClusterInfo, ClusterView};
-use crate::boxed;
 use crate::error::ClusterError;
 use crate::limits::METADATA_QUARANTINES_MAX;
 
@@ -150,7 +149,6 @@ impl MetadataOpener<'_> {
     ///
     /// # Errors
     /// If the copy can neither be opened nor replaced.
-    #[boxed]
     pub async fn open(&self) -> Result<MetadataLog, ClusterError> {
         let stored = self.stored_metadata().await?;
         match self.join_group().await {
@@ -328,7 +326,6 @@ async fn quarantine(env: &Env, storage: &Storage) -> Result<(), ClusterError> {
 ///
 /// Otherwise the next start uses this copy again. The others may need the vote of this node, which does not vote while
 /// it copies the metadata.
-#[boxed]
 pub async fn quarantine_damaged_metadata(
     env: &Env,
     storage: &Storage,

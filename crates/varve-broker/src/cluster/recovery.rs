@@ -10,7 +10,6 @@ use varve_controller::Command;
 use varve_types::{ApiError, NodeId, Reason};
 
 use super::view::ClusterView;
-use crate::boxed;
 use crate::limits::CHECK_INTERVAL;
 
 /// Lets the controller continue with this node alone when an operator requests it. A clone is another handle.
@@ -39,7 +38,6 @@ impl ControllerRecovery {
     ///
     /// # Errors
     /// `CHANGE_REFUSED` with the reasons. Nothing has changed then, and a later request starts from the beginning.
-    #[boxed]
     pub async fn run(&self, lost: &BTreeSet<NodeId>, accept_data_loss: bool) -> Result<(), ApiError> {
         let mut has_continued = self.has_continued.lock().await;
         let since = Instant::now();
@@ -65,7 +63,6 @@ impl ControllerRecovery {
 
     /// Whether the controller continues with this node, which has to start again for that. If a request is in progress,
     /// waits for its result.
-    #[boxed]
     pub async fn has_continued(&self) -> bool {
         *self.has_continued.lock().await
     }

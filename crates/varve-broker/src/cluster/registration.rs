@@ -13,7 +13,6 @@ use super::balancer::is_reachable;
 use super::identity::{FOUNDER, NodeIdentity};
 use super::join::{ClusterClient, NodeRegistration};
 use super::view::{ClusterView, ServerInfo};
-use crate::boxed;
 use crate::error::ClusterError;
 
 /// The pause before the controller is asked again.
@@ -77,7 +76,6 @@ impl Removal {
 ///
 /// # Errors
 /// [`ClusterError::Removed`], or [`ClusterError::IdentityInUse`].
-#[boxed]
 pub async fn check_identity(
     client: &dyn ClusterClient,
     identity: &NodeIdentity,
@@ -164,7 +162,6 @@ async fn runs_at(client: &dyn ClusterClient, identity: &NodeIdentity, addr: &str
 ///
 /// # Errors
 /// If the cluster has removed the node, or refuses it, or another server runs with its identity.
-#[boxed]
 pub async fn register(
     view: &ClusterView,
     client: &dyn ClusterClient,
@@ -258,7 +255,6 @@ fn is_ignored(view: &ClusterView) -> bool {
 /// Of two servers with the same identity, this stops the one that the rest of the cluster no longer uses. That can be
 /// the original: a copy can start while the other nodes report the original as failed. The copy then votes and
 /// acknowledges records in its place. If the original continued, these votes and records would be lost.
-#[boxed]
 pub async fn wait_for_removal(view: &ClusterView, client: &dyn ClusterClient) -> Removal {
     let removed = |was_draining| if was_draining { Removal::Decommissioned } else { Removal::Removed };
     let mut metadata = view.metadata.follow();

@@ -8,7 +8,6 @@ use varve_storage::{BoundedRead, TimestampedOffset};
 use varve_types::{ApiError, Offset, Timestamp};
 
 use crate::access::RequestContext;
-use crate::boxed;
 use crate::cpu_pool::{CpuPool, Effort};
 use crate::error::timed_out;
 use crate::forward::{LogEnd, LogRange, OutOfRange, ReadStart, Tail};
@@ -97,7 +96,6 @@ pub(super) async fn wait_until_current(
 ///
 /// # Errors
 /// If the partition has no leader, or the records cannot be read.
-#[boxed]
 pub async fn find_by_create_time(
     cpu_pool: &CpuPool,
     ctx: &RequestContext,
@@ -189,7 +187,7 @@ mod tests {
             assert!(tokio::task::unconstrained(work).now_or_never().is_none());
             ends.push(end);
         }
-        let mut waiting = find_by_create_time(&broker.cpu_pool, &alice, &target, &replica, None);
+        let mut waiting = Box::pin(find_by_create_time(&broker.cpu_pool, &alice, &target, &replica, None));
         assert!(timeout(Duration::from_millis(100), &mut waiting).await.is_err());
         let other = find_by_create_time(&broker.cpu_pool, &bob, &target, &replica, None);
         assert!(within(other).await.unwrap().is_some());

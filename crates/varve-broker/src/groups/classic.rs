@@ -18,7 +18,6 @@ use varve_types::{ApiError, NodeId, Reason, Term, TopicName};
 use super::coordinator::{PartitionOffset, group_name, shard_of};
 use super::shard::{RETRY_PAUSE, Shard, no_leader};
 use crate::access::RequestContext;
-use crate::boxed;
 use crate::broker::{Broker, Shutdown};
 use crate::route::{Route, Router};
 use crate::topics::TopicPartition;
@@ -266,7 +265,6 @@ impl Broker {
     ///
     /// # Errors
     /// `PERMISSION_DENIED`; `NO_LEADER`; `DATA_LOSS`.
-    #[boxed]
     pub async fn group_coordinator(&self, ctx: &RequestContext, group: &str) -> Result<NodeId, ApiError> {
         // Tools only need permission to describe the group. If that is missing, the error names the permission that
         // consumers need.
@@ -312,7 +310,6 @@ impl Broker {
     /// # Errors
     /// `PERMISSION_DENIED`; `NOT_LEADER` or `NO_LEADER`; `DATA_LOSS`. A refusal by the group is part of the answer,
     /// here and in the following functions.
-    #[boxed]
     pub async fn join_classic_group(
         &self,
         ctx: &RequestContext,
@@ -333,7 +330,6 @@ impl Broker {
     ///
     /// # Errors
     /// As [`Broker::join_classic_group`].
-    #[boxed]
     pub async fn sync_classic_group(
         &self,
         ctx: &RequestContext,
@@ -351,7 +347,6 @@ impl Broker {
     ///
     /// # Errors
     /// As [`Broker::join_classic_group`].
-    #[boxed]
     pub async fn leave_classic_group(
         &self,
         ctx: &RequestContext,
@@ -370,7 +365,6 @@ impl Broker {
     ///
     /// # Errors
     /// As [`Broker::join_classic_group`].
-    #[boxed]
     pub async fn classic_heartbeat(
         &self,
         ctx: &RequestContext,
@@ -387,7 +381,6 @@ impl Broker {
     ///
     /// # Errors
     /// As [`Broker::join_classic_group`] and [`Broker::commit_offsets`].
-    #[boxed]
     pub async fn commit_classic_offsets(
         &self,
         ctx: &RequestContext,

@@ -24,7 +24,6 @@ use super::error::consumer_group_error;
 use super::request::{GroupAnswer, GroupRequest, LeaveOptions};
 use super::shard::{Shard, ShardContext, no_leader};
 use crate::access::RequestContext;
-use crate::boxed;
 use crate::broker::Broker;
 use crate::cluster::next_change;
 use crate::error::invalid;
@@ -172,7 +171,6 @@ impl Broker {
     /// # Errors
     /// `PERMISSION_DENIED`; `UNKNOWN_MEMBER`, `STALE_MEMBER_EPOCH`: the member has lost its partitions and has to join
     /// again; `MEMBER_REPLACED`; `QUOTA`.
-    #[boxed]
     pub async fn group_heartbeat(
         &self,
         ctx: &RequestContext,
@@ -281,7 +279,6 @@ impl Broker {
     ///
     /// # Errors
     /// `PERMISSION_DENIED`; `UNKNOWN_MEMBER`.
-    #[boxed]
     pub async fn leave_group(
         &self,
         ctx: &RequestContext,
@@ -299,7 +296,6 @@ impl Broker {
     ///
     /// # Errors
     /// `PERMISSION_DENIED`; `UNKNOWN_MEMBER`; `GROUP_NOT_EMPTY`; `QUOTA`.
-    #[boxed]
     pub async fn commit_offsets(
         &self,
         ctx: &RequestContext,
@@ -355,7 +351,6 @@ impl Broker {
     ///
     /// # Errors
     /// `PERMISSION_DENIED`; `GROUP_NOT_FOUND`; `GROUP_NOT_EMPTY`.
-    #[boxed]
     pub async fn delete_offsets(
         &self,
         ctx: &RequestContext,
@@ -374,7 +369,6 @@ impl Broker {
     ///
     /// # Errors
     /// `PERMISSION_DENIED`; `GROUP_NOT_FOUND`; `GROUP_NOT_EMPTY`.
-    #[boxed]
     pub async fn delete_group(&self, ctx: &RequestContext, group: &str) -> Result<(), ApiError> {
         ctx.authorize_object(Action::Delete, Object::Group(group)).await?;
         self.ask_existing(ctx, group, GroupRequest::Delete).await?;
@@ -387,7 +381,6 @@ impl Broker {
     ///
     /// # Errors
     /// `PERMISSION_DENIED`; `NO_LEADER`.
-    #[boxed]
     pub async fn fetch_offsets(
         &self,
         ctx: &RequestContext,

@@ -15,7 +15,6 @@ use super::coordinator::{group_name, sort_partitions, unexpected_answer};
 use super::metrics::LedGroup;
 use super::request::{GroupAnswer, GroupRequest, GroupSummary};
 use crate::access::RequestContext;
-use crate::boxed;
 use crate::broker::Broker;
 use crate::topics::{GROUPS_TOPIC, Replica, TopicPartition};
 
@@ -163,7 +162,6 @@ impl Broker {
     ///
     /// # Errors
     /// `PERMISSION_DENIED`; `NO_LEADER`.
-    #[boxed]
     pub async fn describe_group(
         &self,
         ctx: &RequestContext,
@@ -257,7 +255,6 @@ impl Broker {
     ///
     /// # Errors
     /// `NO_LEADER` if a shard has no leader; `DATA_LOSS` if a shard is damaged, and no other node has a replica of it.
-    #[boxed]
     pub async fn list_groups(&self, ctx: &RequestContext) -> Result<Vec<GroupSummary>, ApiError> {
         let Some(topic) = self.topics.known(GROUPS_TOPIC) else { return Ok(Vec::new()) };
         let no_group: Arc<str> = Arc::from("");
@@ -283,7 +280,6 @@ impl Broker {
     ///
     /// # Errors
     /// `NO_LEADER`; `DATA_LOSS`.
-    #[boxed]
     pub async fn coordinated_groups(&self, ctx: &RequestContext) -> Result<Vec<CoordinatedGroup>, ApiError> {
         let Some(topic) = self.topics.known(GROUPS_TOPIC) else { return Ok(Vec::new()) };
         let shards = (0..topic.partition_count()).map(|partition| {

@@ -9,7 +9,6 @@ use tokio::time::{Instant, timeout_at};
 use varve_replica::{Partition, Progress};
 use varve_types::{NodeId, Offset, PartitionId, Timestamp};
 
-use crate::boxed;
 use crate::broker::Broker;
 use crate::fetch::append_time;
 use crate::forward::PeerRequest;
@@ -81,7 +80,6 @@ impl PartitionLag {
 impl Broker {
     /// How far these committed offsets are behind, as the partitions' leaders know it. `None` for partitions whose
     /// leader does not answer within a second. The caller must have authorized the request.
-    #[boxed]
     pub async fn partition_lags(
         &self,
         offsets: Vec<(TopicPartition, Option<Offset>)>,

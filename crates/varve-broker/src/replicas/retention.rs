@@ -7,7 +7,6 @@ use varve_env::Env;
 use varve_replica::Peers;
 use varve_storage::Storage;
 
-use crate::boxed;
 use crate::limits::{RETENTION_TRIM_TIMEOUT, STORAGE_TICK_INTERVAL};
 use crate::topics::Topics;
 
@@ -16,7 +15,6 @@ const TIME_SAVE_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// Runs the periodic work of storage, such as retries of writes on a full disk. Must run before the first Raft group is
 /// opened. Never returns.
-#[boxed]
 pub async fn run_storage_ticks(storage: Storage) {
     let mut ticks = interval(STORAGE_TICK_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);

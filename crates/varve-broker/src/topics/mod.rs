@@ -25,7 +25,6 @@ use varve_types::{ApiError, NodeId, PartitionId, Reason, Timestamp, TopicId, Top
 
 use self::shared_read::SharedRead;
 use crate::access::RequestContext;
-use crate::boxed;
 use crate::broker::Shutdown;
 use crate::cluster::{ClusterView, MetadataState};
 use crate::error::{command_error, invalid, metadata_error, timed_out};
@@ -218,7 +217,8 @@ impl Topics {
         match self.get(name).await {
             Err(error) if error.reason == Reason::TopicNotFound && self.defaults.auto_create => {
                 ctx.authorize(Action::Create, name).await?;
-                self.ensure(NewTopic::named(TopicName::new(name)?)).await
+                // Boxed, because few requests create a topic, and the others should not reserve memory for this.
+                Box::pin(self.ensure(NewTopic::named(TopicName::new(name)?))).await
             }
             found => found,
         }
@@ -228,7 +228,6 @@ impl Topics {
     ///
     /// # Errors
     /// As [`Topics::get`] and [`Topics::create`].
-    #[boxed]
     pub async fn ensure(&self, new: NewTopic) -> Result<Arc<Topic>, ApiError> {
         let name = new.name.clone();
         match self.create(new).await {
@@ -244,7 +243,6 @@ impl Topics {
     ///
     /// # Errors
     /// `TOPIC_EXISTS`, or if the metadata refuse the topic.
-    #[boxed]
     pub async fn create(&self, new: NewTopic) -> Result<Arc<Topic>, ApiError> {
         let command = Command::CreateTopic {
             topic: new.name.as_str().to_owned(),
@@ -279,7 +277,6 @@ impl Topics {
     ///
     /// # Errors
     /// If the metadata refuse the change.
-    #[boxed]
     pub async fn alter(&self, name: TopicName, change: TopicChange) -> Result<Arc<Topic>, ApiError> {
         let TopicChange { partitions, replication_factor, settings } = change;
         let (topic, alive) = (name.as_str().to_owned(), self.preferred_nodes());
@@ -297,7 +294,6 @@ impl Topics {
     ///
     /// # Errors
     /// `TOPIC_NOT_FOUND`.
-    #[boxed]
     pub async fn delete(&self, name: TopicName) -> Result<(), ApiError> {
         self.change_metadata(Command::DeleteTopic { topic: name.as_str().to_owned() }).await?;
         tracing::info!(topic = %name, "topic deleted");
@@ -308,7 +304,6 @@ impl Topics {
     ///
     /// # Errors
     /// If the metadata refuse the command, or it is not committed in time.
-    #[boxed]
     pub async fn change_metadata(&self, command: Command) -> Result<Response, ApiError> {
         let change = async {
             let response = self.view.metadata.propose(command).boxed().await.map_err(command_error)?;

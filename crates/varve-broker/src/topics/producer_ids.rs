@@ -8,7 +8,6 @@ use varve_controller::{Command, MetadataError, PRODUCER_IDS_BLOCK, ProducerIdent
 use varve_types::{ApiError, PRODUCER_NAME_BYTES_MAX, ProducerEpoch, ProducerId};
 
 use crate::access::RequestContext;
-use crate::boxed;
 use crate::cluster::ClusterView;
 use crate::error::{command_error, invalid, metadata_error, timed_out, unexpected_response};
 use crate::limits::CHANGE_TIMEOUT;
@@ -41,7 +40,6 @@ impl ProducerIds {
     ///
     /// # Errors
     /// `PERMISSION_DENIED` if the name belongs to another subject; if the metadata cannot be changed.
-    #[boxed]
     pub async fn init(
         &self,
         ctx: &RequestContext,

@@ -8,7 +8,6 @@ use varve_net::host_of;
 use super::scram::{ClientFirst, ScramError, ScramExchange, ScramHash};
 use super::throttle::Refusal;
 use super::{Account, Users};
-use crate::boxed;
 use crate::limits::LOGIN_MESSAGE_BYTES_MAX;
 
 /// How a client proves that it knows the password of a user.
@@ -107,7 +106,6 @@ impl Login {
     ///
     /// # Errors
     /// If the client does not know the password, or does not follow the protocol.
-    #[boxed]
     pub async fn step(&mut self, message: &[u8]) -> Result<LoginStep, LoginError> {
         let state = std::mem::replace(&mut self.state, State::Ended);
         if message.len() > LOGIN_MESSAGE_BYTES_MAX {

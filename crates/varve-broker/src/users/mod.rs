@@ -23,7 +23,6 @@ use varve_types::{ApiError, Reason, Timestamp};
 use self::scram::{ScramHash, Verifier};
 use self::throttle::Throttle;
 use crate::access::{Principal, RequestContext};
-use crate::boxed;
 use crate::cluster::{ClusterView, next_change};
 use crate::error::{command_error, invalid, metadata_error, timed_out};
 use crate::limits::{CHANGE_TIMEOUT, PASSWORD_BYTES_MAX, PASSWORD_HASHES_AT_ONCE};
@@ -81,7 +80,6 @@ impl Users {
     /// # Errors
     /// `USER_EXISTS`; `INVALID_REQUEST` if the password is not allowed; `CHANGE_REFUSED` if this node does not identify
     /// clients; `QUOTA`.
-    #[boxed]
     pub async fn create(
         &self,
         ctx: &RequestContext,
@@ -156,7 +154,6 @@ impl Users {
     ///
     /// # Errors
     /// `USER_NOT_FOUND`; `CHANGE_REFUSED` if this node does not identify clients.
-    #[boxed]
     pub async fn delete(&self, ctx: &RequestContext, name: &str) -> Result<(), ApiError> {
         require_tls(ctx)?;
         self.change(Command::DeleteUser { name: name.to_owned() }).await?;
