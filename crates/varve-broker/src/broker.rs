@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
-use futures::future::BoxFuture;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use varve_env::Env;
@@ -100,83 +99,75 @@ pub struct BrokerConfig {
 impl Broker {
     /// Opens the node's partitions, and starts the background tasks. A partition that cannot be opened is logged, and
     /// tried again later.
-    pub fn start(config: BrokerConfig, tasks: &mut JoinSet<()>) -> BoxFuture<'_, Arc<Self>> {
-        // Boxed, so that the background tasks are compiled in this crate and not in each caller.
-        async move {
-            let BrokerConfig { env, storage, view, peers, health, .. } = config;
-            let changes = ReplicaChanges::new(&peers, &storage);
-            let saving = replicas::resume_retention_time(env.clone(), storage.clone(), peers.clone()).await;
-            tasks.spawn(saving.boxed());
-            let forwarder = Forwarder::new(config.peer_client);
-            let store = ReplicaStore {
-                env: env.clone(),
-                storage,
-                peers: peers.clone(),
-                timing: config.timing,
-                view: view.clone(),
-                forwarder: forwarder.clone(),
-            };
-            let reconciler = Reconciler::new(store, config.topic_defaults, changes.clone());
-            let (topics, reconciling) = reconciler.start().await;
-            tasks.spawn(reconciling.boxed());
-            let managing = replicas::manage_memberships(
-                view.clone(),
-                topics.clone(),
-                forwarder.clone(),
-                changes.clone(),
-            );
-            tasks.spawn(managing.boxed());
-            tasks.spawn(
-                replicas::apply_retention(topics.clone(), peers.clone(), config.retention_interval).boxed(),
-            );
-            tasks.spawn(replicas::learn_high_watermarks(topics.clone(), changes.clone()).boxed());
-            tasks.spawn(health.clone().run(view.clone(), topics.clone(), changes).boxed());
-            tasks.spawn(replicas::catch_up(health, view.clone(), topics.clone()).boxed());
-            let (groups, group_metrics) = (Coordinator::default(), GroupMetrics::default());
-            let context = ShardContext {
-                env: env.clone(),
-                view: view.clone(),
-                peers: peers.clone(),
-                shutdown: config.shutdown.clone(),
-                metrics: group_metrics.clone(),
-                retention: config.group_retention,
-            };
-            tasks.spawn(groups.clone().run(topics.clone(), context).boxed());
-            let (servers, updating) = ServerList::new(view.clone());
-            tasks.spawn(updating.boxed());
-            let (streams, follower_lags) = (OpenStreams::default(), FollowerLags::default());
-            let is_measured = env.telemetry.exposition().is_some();
-            if is_measured {
-                tasks.spawn(follower_lags.clone().run(env.clone(), view.clone(), topics.clone()).boxed());
-                tasks.spawn(streams.clone().run().boxed());
-            }
-            let broker = Arc::new(Self {
-                cpu_pool: CpuPool::new(env.blocking),
-                users: Users::new(env.clone(), view.clone()),
-                env,
-                topics,
-                servers,
-                producer_ids: ProducerIds::new(view.clone()),
-                view,
-                shutdown: config.shutdown,
-                produce_budget: MemoryBudget::new(config.produce_bytes_in_flight_max),
-                consume_budget: MemoryBudget::new(CONSUME_BUDGET_BYTES),
-                streams,
-                follower_lags,
-                group_metrics,
-                group_retention: config.group_retention,
-                groups,
-                group_patterns: PatternCache::default(),
-                peers,
-                forwarder,
-                cluster_client: config.cluster_client,
-            });
-            if is_measured {
-                tasks.spawn(measure_groups(Arc::clone(&broker)).boxed());
-            }
-            broker
+    pub async fn start(config: BrokerConfig, tasks: &mut JoinSet<()>) -> Arc<Self> {
+        let BrokerConfig { env, storage, view, peers, health, .. } = config;
+        let changes = ReplicaChanges::new(&peers, &storage);
+        let saving = replicas::resume_retention_time(env.clone(), storage.clone(), peers.clone()).await;
+        tasks.spawn(saving.boxed());
+        let forwarder = Forwarder::new(config.peer_client);
+        let store = ReplicaStore {
+            env: env.clone(),
+            storage,
+            peers: peers.clone(),
+            timing: config.timing,
+            view: view.clone(),
+            forwarder: forwarder.clone(),
+        };
+        let reconciler = Reconciler::new(store, config.topic_defaults, changes.clone());
+        let (topics, reconciling) = reconciler.start().await;
+        tasks.spawn(reconciling.boxed());
+        let managing =
+            replicas::manage_memberships(view.clone(), topics.clone(), forwarder.clone(), changes.clone());
+        tasks.spawn(managing.boxed());
+        tasks.spawn(
+            replicas::apply_retention(topics.clone(), peers.clone(), config.retention_interval).boxed(),
+        );
+        tasks.spawn(replicas::learn_high_watermarks(topics.clone(), changes.clone()).boxed());
+        tasks.spawn(health.clone().run(view.clone(), topics.clone(), changes).boxed());
+        tasks.spawn(replicas::catch_up(health, view.clone(), topics.clone()).boxed());
+        let (groups, group_metrics) = (Coordinator::default(), GroupMetrics::default());
+        let context = ShardContext {
+            env: env.clone(),
+            view: view.clone(),
+            peers: peers.clone(),
+            shutdown: config.shutdown.clone(),
+            metrics: group_metrics.clone(),
+            retention: config.group_retention,
+        };
+        tasks.spawn(groups.clone().run(topics.clone(), context).boxed());
+        let (servers, updating) = ServerList::new(view.clone());
+        tasks.spawn(updating.boxed());
+        let (streams, follower_lags) = (OpenStreams::default(), FollowerLags::default());
+        let is_measured = env.telemetry.exposition().is_some();
+        if is_measured {
+            tasks.spawn(follower_lags.clone().run(env.clone(), view.clone(), topics.clone()).boxed());
+            tasks.spawn(streams.clone().run().boxed());
         }
-        .boxed()
+        let broker = Arc::new(Self {
+            cpu_pool: CpuPool::new(env.blocking),
+            users: Users::new(env.clone(), view.clone()),
+            env,
+            topics,
+            servers,
+            producer_ids: ProducerIds::new(view.clone()),
+            view,
+            shutdown: config.shutdown,
+            produce_budget: MemoryBudget::new(config.produce_bytes_in_flight_max),
+            consume_budget: MemoryBudget::new(CONSUME_BUDGET_BYTES),
+            streams,
+            follower_lags,
+            group_metrics,
+            group_retention: config.group_retention,
+            groups,
+            group_patterns: PatternCache::default(),
+            peers,
+            forwarder,
+            cluster_client: config.cluster_client,
+        });
+        if is_measured {
+            tasks.spawn(measure_groups(Arc::clone(&broker)).boxed());
+        }
+        broker
     }
 
     /// Closes all partitions at once: they accept no more batches.

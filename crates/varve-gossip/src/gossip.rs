@@ -80,7 +80,7 @@ impl Gossip {
     ///
     /// If the name is invalid, or the node cannot listen.
     pub fn start(config: GossipConfig) -> BoxFuture<'static, Result<Self, StartError>> {
-        // Boxed, so that serf is compiled in this crate and not in each caller.
+        // Boxed, so that the futures of the callers do not contain the deeply nested ones of serf.
         Self::begin(config).boxed()
     }
 

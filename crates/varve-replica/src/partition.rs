@@ -11,8 +11,6 @@ use crate::{
     PartitionStatus, Produce, ProduceError, Produced, Progress, ReadBatches, ReadError, RejectedProduce,
     Start,
 };
-use futures::FutureExt;
-use futures::future::BoxFuture;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -55,38 +53,34 @@ impl Partition {
     ///
     /// # Errors
     /// If the files cannot be read or written, or are missing although this node has voted in the group.
-    pub fn join<'a>(
-        env: &'a Env,
-        storage: &'a Storage,
+    pub async fn join(
+        env: &Env,
+        storage: &Storage,
         id: PartitionId,
-        peers: &'a Peers,
+        peers: &Peers,
         settings: PartitionSettings,
-        group: &'a GroupSettings,
-    ) -> BoxFuture<'a, Result<Self, OpenReplicaError>> {
-        // Boxed, so that the proposer is compiled in this crate and not in each caller.
-        async move {
-            let producers_max = settings.log.producers_max;
-            let log = open_log(env, storage, id, settings.log).await?;
-            log.set_retention(settings.retention);
-            let member = if log.damage().is_some() {
-                None
-            } else {
-                match Group::start(env, storage, id, peers, group, log.clone(), None).await {
-                    Ok(group) => Some(group),
-                    // The start has read a damaged entry.
-                    Err(_) if log.damage().is_some() => None,
-                    Err(error) => return Err(error),
-                }
-            };
-            let Some(group) = member else {
-                return Ok(Self::read_only(env, log, Some(peers.node())).await);
-            };
-            let (proposals, queue) = mpsc::unbounded_channel();
-            let proposer = Proposer::new(Arc::clone(&group), producers_max);
-            drop(varve_env::spawn_task(proposer.run(queue)));
-            Ok(Self::new(env, Replica::Member(group), proposals))
-        }
-        .boxed()
+        group: &GroupSettings,
+    ) -> Result<Self, OpenReplicaError> {
+        let producers_max = settings.log.producers_max;
+        let log = open_log(env, storage, id, settings.log).await?;
+        log.set_retention(settings.retention);
+        let member = if log.damage().is_some() {
+            None
+        } else {
+            match Group::start(env, storage, id, peers, group, log.clone(), None).await {
+                Ok(group) => Some(group),
+                // The start has read a damaged entry.
+                Err(_) if log.damage().is_some() => None,
+                Err(error) => return Err(error),
+            }
+        };
+        let Some(group) = member else {
+            return Ok(Self::read_only(env, log, Some(peers.node())).await);
+        };
+        let (proposals, queue) = mpsc::unbounded_channel();
+        let proposer = Proposer::new(Arc::clone(&group), producers_max);
+        drop(varve_env::spawn_task(proposer.run(queue)));
+        Ok(Self::new(env, Replica::Member(group), proposals))
     }
 
     /// Opens a partition that is known to be damaged, even if opening the log does not detect it. The replica serves

@@ -83,7 +83,7 @@ impl Node {
     /// # Errors
     /// The first step that fails. The steps before it are undone.
     pub fn start(env: Env, config: NodeConfig) -> BoxFuture<'static, Result<Self, StartError>> {
-        // Boxed, so that the future is compiled with this crate only.
+        // Boxed, because the future contains those of all steps, and should not be on the stack.
         Self::start_steps(env, config).boxed()
     }
 

@@ -28,8 +28,6 @@ pub(crate) use balancer::hand_over;
 
 use std::time::Duration;
 
-use futures::FutureExt;
-use futures::future::BoxFuture;
 use tokio::time::{Instant, sleep};
 use varve_env::Env;
 use varve_storage::Storage;
@@ -43,30 +41,21 @@ const FULL_DISK_TIME_MIN: Duration = Duration::from_secs(30);
 /// Announces this node by gossip, keeps the addresses of the other nodes up to date, logs nodes of other clusters, and
 /// balances the cluster while this node leads the controller. A node that has failed for `replacement_delay` is
 /// replaced. Never returns.
-pub fn run(
-    view: ClusterView,
-    env: Env,
-    storage: Storage,
-    replacement_delay: Duration,
-) -> BoxFuture<'static, ()> {
-    // Boxed, so that these tasks are compiled in this crate and not in each caller.
-    async move {
-        let ClusterView { identity, metadata, gossip, addresses } = view.clone();
-        let caught_up = async {
-            // Only fails when the replica stops. The node then ends.
-            if metadata.ready().await.is_err() {
-                std::future::pending::<()>().await;
-            }
-        };
-        let addresses = addresses.run(env, storage, identity, gossip, metadata.follow(), caught_up);
-        tokio::join!(
-            announce(view.clone()),
-            log_other_clusters(view.clone()),
-            addresses,
-            balancer::balance(view, replacement_delay)
-        );
-    }
-    .boxed()
+pub async fn run(view: ClusterView, env: Env, storage: Storage, replacement_delay: Duration) {
+    let ClusterView { identity, metadata, gossip, addresses } = view.clone();
+    let caught_up = async {
+        // Only fails when the replica stops. The node then ends.
+        if metadata.ready().await.is_err() {
+            std::future::pending::<()>().await;
+        }
+    };
+    let addresses = addresses.run(env, storage, identity, gossip, metadata.follow(), caught_up);
+    tokio::join!(
+        announce(view.clone()),
+        log_other_clusters(view.clone()),
+        addresses,
+        balancer::balance(view, replacement_delay)
+    );
 }
 
 /// Announces this node, and again whenever its disk becomes full or has space. Never returns.

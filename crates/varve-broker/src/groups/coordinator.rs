@@ -7,7 +7,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures::FutureExt;
-use futures::future::BoxFuture;
 use tokio::task::{AbortHandle, JoinSet};
 use varve_authz::{Action, Object};
 use varve_controller::{GROUP_SHARDS, PARTITIONS_MAX};
@@ -455,32 +454,26 @@ impl Broker {
     }
 
     /// Sends a request to the leader of a shard.
-    pub(super) fn ask_shard<'a>(
-        &'a self,
-        ctx: &'a RequestContext,
+    pub(super) async fn ask_shard(
+        &self,
+        ctx: &RequestContext,
         target: TopicPartition,
-        group: &'a Arc<str>,
+        group: &Arc<str>,
         request: GroupRequest,
-    ) -> BoxFuture<'a, Result<GroupAnswer, ApiError>> {
-        // Boxed, so that consumer groups are compiled in this crate and not in each caller.
-        async move {
-            let shard = target.id().unwrap_or_default();
-            let mut router = Router::new(self, ctx, &target);
-            loop {
-                let answer = match router.leader().await? {
-                    Route::Local(_) => self.serve_group(router.target(), group, request.clone()).await,
-                    Route::Remote(node) => {
-                        self.forwarder.ask_shard(node, shard, group, request.clone()).await
-                    }
-                };
-                match answer {
-                    // Fails with the error, unless another node has to serve the request.
-                    Err(error) => router.retry(error).await?,
-                    answer => return answer,
-                }
+    ) -> Result<GroupAnswer, ApiError> {
+        let shard = target.id().unwrap_or_default();
+        let mut router = Router::new(self, ctx, &target);
+        loop {
+            let answer = match router.leader().await? {
+                Route::Local(_) => self.serve_group(router.target(), group, request.clone()).await,
+                Route::Remote(node) => self.forwarder.ask_shard(node, shard, group, request.clone()).await,
+            };
+            match answer {
+                // Fails with the error, unless another node has to serve the request.
+                Err(error) => router.retry(error).await?,
+                answer => return answer,
             }
         }
-        .boxed()
     }
 
     /// The ids of partitions. Partitions that do not exist are left out.

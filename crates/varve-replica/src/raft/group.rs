@@ -102,7 +102,7 @@ impl Group {
         log: PartitionLog,
         commands: Option<Box<dyn ErasedStateMachine>>,
     ) -> BoxFuture<'a, Result<Arc<Self>, OpenReplicaError>> {
-        // Boxed, so that openraft is compiled in this crate and not in each caller.
+        // Boxed, so that the futures of the callers do not contain the deeply nested ones of openraft.
         Self::start_unboxed(env, storage, id, peers, settings, log, commands).boxed()
     }
 
