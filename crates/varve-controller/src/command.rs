@@ -169,11 +169,6 @@ pub enum Command {
         /// False cancels draining: the node accepts replicas again.
         drain: bool,
     },
-    /// Declares a node lost: its disk is gone, and it will never return.
-    LoseNode {
-        /// The node.
-        node: NodeId,
-    },
     /// Declares nodes lost, because the controller has lost its majority with them, and continues without them. The
     /// newest commands may be lost too, so the ids that these may have assigned are skipped.
     RecoverController {
@@ -333,7 +328,6 @@ impl Command {
             | Self::RaiseFeatureLevel { .. }
             | Self::MaintainNode { .. }
             | Self::DrainNode { .. }
-            | Self::LoseNode { .. }
             | Self::RecoverController { .. }
             | Self::RemoveNode { .. }
             | Self::ReadmitNode { .. }
@@ -351,7 +345,7 @@ mod tests {
 
     #[test]
     fn the_encoding_of_commands_is_stable() {
-        let all: [&[u8]; 27] = [
+        let all: &[&[u8]] = &[
             br#"{"command":"init_producer","name":"billing"}"#,
             br#"{"command":"claim_producer","name":"billing","subject":"alice"}"#,
             br#"{"command":"claim_producer","name":"billing","subject":"alice","take_over":true}"#,
@@ -371,7 +365,6 @@ mod tests {
             br#"{"command":"update_node","node":1,"rpc_addr":"h:1","gossip_addr":"h:2","rack":"","feature_level":1}"#,
             br#"{"command":"maintain_node","node":1,"started_ms":5,"duration_ms":60000}"#,
             br#"{"command":"drain_node","node":1,"drain":true}"#,
-            br#"{"command":"lose_node","node":1}"#,
             br#"{"command":"recover_controller","lost":[1,2]}"#,
             br#"{"command":"remove_node","node":1}"#,
             br#"{"command":"readmit_node","name":"n1"}"#,

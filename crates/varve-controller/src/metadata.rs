@@ -329,7 +329,6 @@ impl Metadata {
                 let state = if *drain { NodeState::Draining } else { NodeState::Active };
                 self.put_node(self.nodes.with_state(*node, state)?)
             }
-            Command::LoseNode { node } => self.put_node(self.nodes.with_state(*node, NodeState::Lost)?),
             Command::RecoverController { lost } => self.recover_controller(lost),
             Command::RemoveNode { node } => self.remove_node(*node),
             Command::ReadmitNode { name } => {

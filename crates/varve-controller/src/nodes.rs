@@ -200,7 +200,7 @@ impl Nodes {
 
     /// Returns a node with another state, without storing it.
     pub(crate) fn with_state(&self, id: NodeId, state: NodeState) -> Result<Node, MetadataError> {
-        let node = if state == NodeState::Lost { self.existing(id)? } else { self.not_lost(id)? };
+        let node = self.not_lost(id)?;
         if state != NodeState::Active && self.active().all(|active| active.id == id) {
             return Err(MetadataError::LastActiveNode(id));
         }

@@ -210,7 +210,9 @@ mod tests {
     fn lost_node_has_no_address() {
         let identity = NodeIdentity::new_cluster(&SeededEntropy::new(1), "node-1");
         let (mut metadata, lost) = (MetadataState::default(), identity.node_id);
-        for command in [register("node-1"), register("node-2"), Command::LoseNode { node: lost }] {
+        for command in
+            [register("node-1"), register("node-2"), Command::RecoverController { lost: vec![lost] }]
+        {
             metadata.apply(command, Timestamp::default()).unwrap();
         }
         // The data directory and gossip still have its address.

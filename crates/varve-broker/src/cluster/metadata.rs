@@ -425,7 +425,7 @@ mod tests {
         for number in (NODES_MAX..).take(REMOVED_NAMES_MAX) {
             metadata.apply(&register(number)).unwrap();
             let node = metadata.last_node_id().unwrap();
-            metadata.apply(&Command::LoseNode { node }).unwrap();
+            metadata.apply(&Command::DrainNode { node, drain: true }).unwrap();
             metadata.apply(&Command::RemoveNode { node }).unwrap();
         }
         (factor as usize..NODES_MAX).for_each(|number| drop(metadata.apply(&register(number)).unwrap()));

@@ -23,7 +23,7 @@ fn name() -> impl Strategy<Value = String> {
 
 fn command() -> impl Strategy<Value = Value> {
     let parts = (name(), number(), number(), numbers(), number(), any::<bool>());
-    (0..23, parts).prop_map(|(kind, (name, a, b, list, c, flag))| match kind {
+    (0..22, parts).prop_map(|(kind, (name, a, b, list, c, flag))| match kind {
         0 => json!({"command": "create_topic", "topic": name, "partitions": a, "replication_factor": b, "created_ms": c, "alive": list}),
         1 => json!({"command": "alter_topic", "topic": name, "partitions": a, "replication_factor": flag.then_some(c), "settings": {"retention_ms": b}, "alive": list}),
         2 => json!({"command": "delete_topic", "topic": name}),
@@ -33,19 +33,18 @@ fn command() -> impl Strategy<Value = Value> {
         6 => json!({"command": "register_node", "name": name, "rpc_addr": "h:1", "gossip_addr": "h:2", "rack": "", "feature_level": 1}),
         7 => json!({"command": "update_node", "node": a, "rpc_addr": "h:1", "gossip_addr": name, "feature_level": 1}),
         8 => json!({"command": "drain_node", "node": a, "drain": flag}),
-        9 => json!({"command": "lose_node", "node": a}),
-        10 => json!({"command": "remove_node", "node": a}),
-        11 => json!({"command": "place_replicas", "partition": a, "replicas": list, "generation": b}),
-        12 => json!({"command": "set_user", "name": name, "user": {"scram_sha_256": "a", "scram_sha_512": "b", "password_set_ms": c}, "replace": flag, "decoy_secret": "s"}),
-        13 => json!({"command": "delete_user", "name": name}),
-        14 => json!({"command": "recover_partition", "partition": a, "replica": b, "non_voters": list, "generation": c}),
-        15 => json!({"command": "recover_controller", "lost": list}),
-        16 => json!({"command": "recreate_partition", "partition": a, "replica": b, "non_voters": list, "generation": c}),
-        17 => json!({"command": "maintain_node", "node": a, "started_ms": c, "duration_ms": b}),
-        18 => json!({"command": "create_groups_topic", "created_ms": c, "alive": list}),
-        19 => json!({"command": "raise_feature_level", "level": a}),
-        20 => json!({"command": "set_verifiers", "name": name, "verifiers": {"sha512": flag.then_some("b")}, "password_set_ms": c, "decoy_secret": "s"}),
-        21 => json!({"command": "readmit_node", "name": name}),
+        9 => json!({"command": "remove_node", "node": a}),
+        10 => json!({"command": "place_replicas", "partition": a, "replicas": list, "generation": b}),
+        11 => json!({"command": "set_user", "name": name, "user": {"scram_sha_256": "a", "scram_sha_512": "b", "password_set_ms": c}, "replace": flag, "decoy_secret": "s"}),
+        12 => json!({"command": "delete_user", "name": name}),
+        13 => json!({"command": "recover_partition", "partition": a, "replica": b, "non_voters": list, "generation": c}),
+        14 => json!({"command": "recover_controller", "lost": list}),
+        15 => json!({"command": "recreate_partition", "partition": a, "replica": b, "non_voters": list, "generation": c}),
+        16 => json!({"command": "maintain_node", "node": a, "started_ms": c, "duration_ms": b}),
+        17 => json!({"command": "create_groups_topic", "created_ms": c, "alive": list}),
+        18 => json!({"command": "raise_feature_level", "level": a}),
+        19 => json!({"command": "set_verifiers", "name": name, "verifiers": {"sha512": flag.then_some("b")}, "password_set_ms": c, "decoy_secret": "s"}),
+        20 => json!({"command": "readmit_node", "name": name}),
         _ => json!({"command": "report", "node": a, "leading": [{"partition": b, "term": c, "settled": a, "stalled": a}], "damaged": list}),
     })
 }

@@ -1,6 +1,6 @@
 //! Random events in a cluster.
 
-use crate::world::{World, alter, create, id, replicate};
+use crate::world::{World, alter, create, lose, replicate};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use std::collections::BTreeSet;
@@ -22,7 +22,7 @@ enum Event {
         node: usize,
     },
     Remove {
-        node: u64,
+        node: usize,
     },
     Fail {
         node: usize,
@@ -76,7 +76,7 @@ fn event() -> impl Strategy<Value = Event> {
         3 => (0..12u8, 0..3u8).prop_map(|(name, rack)| Event::Join { name, rack }),
         2 => (node.clone(), any::<bool>()).prop_map(|(node, drain)| Event::Drain { node, drain }),
         1 => node.clone().prop_map(|node| Event::Lose { node }),
-        1 => (0..20u64).prop_map(|node| Event::Remove { node }),
+        1 => node.clone().prop_map(|node| Event::Remove { node }),
         2 => node.clone().prop_map(|node| Event::Fail { node }),
         2 => node.clone().prop_map(|node| Event::FailForLong { node }),
         4 => node.clone().prop_map(|node| Event::Revive { node }),
@@ -114,13 +114,15 @@ fn run_event(world: &mut World, event: &Event, racks: bool) {
         }
         Event::Lose { node } => {
             if let Some(node) = nth_node(world, node)
-                && world.apply(Command::LoseNode { node }).is_ok()
+                && world.apply(lose(node)).is_ok()
             {
                 world.fail(node);
             }
         }
         Event::Remove { node } => {
-            let _ = world.apply(Command::RemoveNode { node: id(node) });
+            if let Some(node) = nth_node(world, node) {
+                let _ = world.apply(Command::RemoveNode { node });
+            }
         }
         Event::Fail { node } => nth_node(world, node).into_iter().for_each(|node| world.fail(node)),
         Event::FailForLong { node } => {

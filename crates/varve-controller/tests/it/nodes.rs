@@ -1,6 +1,6 @@
 //! Tests of commands for nodes.
 
-use crate::world::{World, create, id, ids, register, replace};
+use crate::world::{World, create, id, ids, lose, register, replace};
 use varve_controller::{
     ADDRESS_BYTES_MAX, Command, DecodeError, FeatureLevel, Metadata, MetadataError, NODE_NAME_BYTES_MAX,
     NODES_MAX, Node, NodeState, RACK_BYTES_MAX, REMOVED_NAMES_MAX, Response,
@@ -25,10 +25,6 @@ fn drain(node: u64, drain: bool) -> Command {
 
 fn remove(node: u64) -> Command {
     Command::RemoveNode { node: id(node) }
-}
-
-fn lose(node: u64) -> Command {
-    Command::LoseNode { node: id(node) }
 }
 
 #[test]
@@ -71,7 +67,7 @@ fn the_feature_level_rises_when_all_nodes_support_it_and_never_decreases() {
     let refused = MetadataError::LevelNotSupported { level: FeatureLevel::new(2), node: id(3) };
     assert_eq!(world.apply(raise), Err(refused));
     // Lost nodes are ignored.
-    world.apply_ok(lose(3));
+    world.apply_ok(lose(id(3)));
     world.run();
     assert_eq!(level(&world), 2);
 
@@ -163,7 +159,7 @@ fn the_address_and_rack_of_a_node_can_change() {
 #[test]
 fn a_lost_node_cannot_return() {
     let mut world = World::with_nodes(2);
-    world.apply_ok(lose(1));
+    world.apply_ok(lose(id(1)));
     for command in [update(1, "h:1", ""), drain(1, false), drain(1, true)] {
         assert_eq!(world.apply(command), Err(MetadataError::NodeLost(id(1))));
     }
@@ -172,11 +168,10 @@ fn a_lost_node_cannot_return() {
 }
 
 #[test]
-fn the_last_active_node_cannot_be_drained_or_lost() {
+fn the_last_active_node_cannot_be_drained() {
     let mut world = World::with_nodes(2);
     world.drain(1);
     assert_eq!(world.apply(drain(2, true)), Err(MetadataError::LastActiveNode(id(2))));
-    assert_eq!(world.apply(lose(2)), Err(MetadataError::LastActiveNode(id(2))));
     assert_eq!(world.apply(remove(2)), Err(MetadataError::NodeActive(id(2))));
     world.apply_ok(drain(1, false));
     world.apply_ok(drain(2, true));
@@ -280,7 +275,7 @@ fn names_addresses_and_the_number_of_nodes_are_limited() {
         metadata.apply(&named(&format!("n{node}"))).unwrap();
     }
     assert_eq!(metadata.apply(&named("more")), Err(MetadataError::TooManyNodes));
-    metadata.apply(&lose(5)).unwrap();
+    metadata.apply(&lose(id(5))).unwrap();
     assert_eq!(metadata.apply(&remove(5)), Ok(Response::Done));
     metadata.apply(&named("more")).unwrap();
 }

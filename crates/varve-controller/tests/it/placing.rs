@@ -1,6 +1,6 @@
 //! Tests of the placement of replicas, and of its changes.
 
-use crate::world::{World, alter, create, id, ids, set};
+use crate::world::{World, alter, create, id, ids, lose, set};
 use std::collections::{BTreeMap, BTreeSet};
 use varve_controller::{
     Command, LedPartition, MetadataError, Placement, REPORT_ENTRIES_MAX, Response, Topic,
@@ -149,7 +149,7 @@ fn new_partitions_avoid_full_disks() {
 fn draining_and_lost_nodes_get_no_replicas() {
     let mut world = World::with_nodes(5);
     world.drain(1);
-    world.apply_ok(Command::LoseNode { node: id(2) });
+    world.apply_ok(lose(id(2)));
     world.apply_ok(create("t", 5, 5, &[]));
     for replicas in replicas(&world, "t") {
         assert_eq!(replicas.into_iter().collect::<BTreeSet<_>>(), set(&[3, 4, 5]));
@@ -266,7 +266,7 @@ fn a_moving_replica_or_its_copy_continues_after_the_loss_of_the_only_other_repli
     world.apply_ok(place(partition, &[3, 2], 0));
     let refused = Err(MetadataError::NotRecoverable { partition, node: id(1) });
     assert_eq!(world.apply(recover(partition, 1, &[], 1)), refused, "nodes 2 and 3 may have a majority");
-    world.apply_ok(Command::LoseNode { node: id(2) });
+    world.apply_ok(lose(id(2)));
     assert_eq!(world.plan(), []);
     for replica in [1, 3] {
         world.metadata.clone().apply(&recover(partition, replica, &[], 1)).unwrap();
@@ -283,9 +283,9 @@ fn a_partition_without_an_intact_replica_starts_again_in_a_later_term() {
     };
     let refused = |node| Err(MetadataError::NotRecoverable { partition, node: id(node) });
     world.apply_ok(report(1, partition, 7, Some(0)));
-    world.apply_ok(Command::LoseNode { node: id(1) });
+    world.apply_ok(lose(id(1)));
     assert_eq!(world.apply(recreate(4, &[])), refused(4), "nodes 2 and 3 may have a majority");
-    world.apply_ok(Command::LoseNode { node: id(2) });
+    world.apply_ok(lose(id(2)));
     world.apply_ok(damage(3, partition));
     assert_eq!(world.apply(recreate(2, &[3])), refused(2), "it is lost");
     world.apply_ok(recreate(3, &[3]));
@@ -343,7 +343,7 @@ fn repeated_reports_and_unknown_partitions_change_nothing() {
 fn invalid_changes_are_rejected() {
     let (mut world, partition) = with_three_replicas(8);
     world.drain(7);
-    world.apply_ok(Command::LoseNode { node: id(8) });
+    world.apply_ok(lose(id(8)));
     let none = PartitionId::new(9);
     let cases = [
         (place(none, &[1], 0), MetadataError::PartitionNotFound(none)),

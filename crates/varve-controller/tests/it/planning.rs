@@ -1,6 +1,6 @@
 //! Tests of the planner.
 
-use crate::world::{World, create, id, ids, replicate, set};
+use crate::world::{World, create, id, ids, lose, replicate, set};
 use std::collections::BTreeSet;
 use varve_controller::{CHANGES_IN_FLIGHT_MAX, Command, Health, Liveness};
 use varve_types::{NodeId, PartitionId};
@@ -91,7 +91,7 @@ fn failed_surplus_replicas_are_removed_first_and_not_replaced() {
     let mut world = settled(7, 1, 5);
     let members: Vec<NodeId> = replicas(&world, 1).into_iter().collect();
     let (failed, kept) = members.split_at(2);
-    world.apply_ok(Command::LoseNode { node: failed[0] });
+    world.apply_ok(lose(failed[0]));
     world.fail(failed[0]);
     world.fail(failed[1]);
     world.apply_ok(replicate("t", 3));
@@ -289,12 +289,12 @@ fn a_damaged_replica_without_others_is_kept() {
 #[test]
 fn a_group_of_two_continues_without_a_damaged_or_lost_replica() {
     let damage = |world: &mut World, node| world.damage(PartitionId::new(1), node);
-    let lose = |world: &mut World, node| drop(world.apply_ok(Command::LoseNode { node }));
+    let declare_lost = |world: &mut World, node| drop(world.apply_ok(lose(node)));
     let decommission_failed = |world: &mut World, node: NodeId| {
         world.fail_for_long(node);
         world.drain(node.get());
     };
-    let faults: [fn(&mut World, NodeId); 3] = [damage, lose, decommission_failed];
+    let faults: [fn(&mut World, NodeId); 3] = [damage, declare_lost, decommission_failed];
     for fault in faults {
         let mut world = settled(3, 1, 2);
         let members: Vec<NodeId> = replicas(&world, 1).into_iter().collect();
@@ -453,7 +453,7 @@ fn a_lost_new_node_is_replaced_by_the_node_with_a_damaged_replica() {
     let new_node = world.join("n4", "").id;
     world.round();
     assert_eq!(replicas(&world, 1), set(&[1, 3, 4]));
-    world.apply_ok(Command::LoseNode { node: new_node });
+    world.apply_ok(lose(new_node));
     world.run();
     assert_eq!(replicas(&world, 1), set(&[1, 2, 3]));
     world.check_settled();
@@ -553,7 +553,7 @@ fn health_reports_problems() {
     assert!(health.leaderless.count > 0 && health.under_replicated.count > 0 && health.moving.count == 0);
     world.round();
     assert!(world.metadata.health(&world.liveness).moving.count > 0);
-    world.apply_ok(Command::LoseNode { node: id(2) });
+    world.apply_ok(lose(id(2)));
     let health = world.metadata.health(&world.liveness);
     assert_eq!((health.nodes, health.lost), (3, ids(&[2])));
     assert!(!is_good(&world.metadata.health(&world.liveness)));

@@ -1,8 +1,8 @@
 //! Tests of the selection of the controller's voters.
 
-use crate::world::{World, id, set};
+use crate::world::{World, id, lose, set};
 use std::collections::BTreeSet;
-use varve_controller::{Command, controller_voters};
+use varve_controller::controller_voters;
 use varve_types::NodeId;
 
 /// Selects new voters. The last one in `current` leads.
@@ -73,10 +73,10 @@ fn draining_and_lost_nodes_are_replaced() {
     let mut world = World::with_nodes(4);
     world.drain(1);
     assert_eq!(voters(&world, &[1, 2, 3]), Some(set(&[2, 3, 4])));
-    world.apply_ok(Command::LoseNode { node: id(3) });
+    world.apply_ok(lose(id(3)));
     assert_eq!(voters(&world, &[1, 2, 3]), Some(set(&[2])), "two voters tolerate no more failures than one");
-    world.join("n5", "");
-    assert_eq!(voters(&world, &[1, 2, 3]), Some(set(&[2, 4, 5])));
+    let new_node = world.join("n5", "").id;
+    assert_eq!(voters(&world, &[1, 2, 3]), Some(set(&[2, 4, new_node.get()])));
 }
 
 #[test]

@@ -59,6 +59,11 @@ pub(crate) fn replace(name: &str, rack: &str, replaces: Option<NodeId>) -> Comma
     }
 }
 
+/// Declares a node lost, without a node that replaces it. Later nodes and partitions get much higher ids.
+pub(crate) fn lose(node: NodeId) -> Command {
+    Command::RecoverController { lost: vec![node] }
+}
+
 pub(crate) fn create(topic: &str, partitions: u32, replication_factor: u32, alive: &[NodeId]) -> Command {
     Command::CreateTopic {
         topic: topic.to_owned(),
