@@ -192,7 +192,12 @@ impl Shared {
     /// disk is full ([`PartitionLog::is_full`](crate::PartitionLog::is_full)). Otherwise, a leader whose disk is almost
     /// full would reject large batches, and remain the leader.
     pub(crate) fn has_room_for_new(&self, bytes: u64) -> bool {
-        bytes == 0 || (self.has_room(1) && self.has_room_for_accepted(bytes))
+        bytes == 0 || self.has_room_after(0, bytes)
+    }
+
+    /// Like [`Shared::has_room_for_new`], if `earlier_bytes` are appended first.
+    pub(crate) fn has_room_after(&self, earlier_bytes: u64, bytes: u64) -> bool {
+        self.has_room(earlier_bytes + 1) && self.has_room_for_accepted(earlier_bytes + bytes)
     }
 
     /// Like [`Shared::has_room`], for entries that a leader has already accepted. They may use half of the reserve, so

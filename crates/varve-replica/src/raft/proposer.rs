@@ -8,7 +8,7 @@
 use super::group::Group;
 use super::types::{LogEntry, OutcomeCallback, Types};
 use crate::produce::{Original, Outcome, Proposal};
-use crate::settings::UNSYNCED_BYTES_MAX;
+use crate::settings::{IN_FLIGHT_BYTES_MAX, UNSYNCED_BYTES_MAX};
 use crate::{Acks, Produce, ProduceError, Produced};
 use openraft::errors::{ClientWriteError, ForwardReason};
 use openraft::raft::ClientWriteResult;
@@ -21,7 +21,7 @@ use std::time::Duration;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::Instant;
 use varve_storage::{EndState, Entry, LogId, PartitionLog, ProducerCheck};
-use varve_types::{Index, NodeId, Offset, Term, Timestamp};
+use varve_types::{Batch, Index, NodeId, Offset, Term, Timestamp};
 
 /// How long rejected proposals are retried before their callers get `NotLeader`.
 const RETRY_TIME_MAX: Duration = Duration::from_secs(2);
@@ -235,8 +235,10 @@ impl Proposer {
         // Checked before the disk, because that of the leader may have space.
         let term = self.term.ok_or_else(|| ProduceError::NotLeader { leader: self.group.leader() })?;
         // openraft blocks the whole group until an accepted entry is written, so entries that do not fit on the disk
-        // must be rejected here.
-        if !log.has_room_for_batch(size_bytes) {
+        // must be rejected here. Those on their way to the log need space too: they are counted if space is short.
+        let has_room = log.has_room_for_batch(size_bytes, IN_FLIGHT_BYTES_MAX)
+            || log.has_room_for_batch(size_bytes, self.in_flight.unappended_bytes());
+        if !has_room {
             return Err(ProduceError::DiskFull);
         }
         Ok(term)
@@ -387,6 +389,14 @@ impl InFlightProposals {
             table.awaiting_sync.insert(next_offset, (number, produced));
         }
         InFlightProposal { proposals: Arc::clone(self), number, completed: false }
+    }
+
+    /// The size of the batches that openraft has received, but not appended to the log yet.
+    fn unappended_bytes(&self) -> usize {
+        let end = self.log.next_offset();
+        let table = self.lock();
+        let newest_first = table.in_flight.values().rev().map(|proposal| &proposal.produce.batch);
+        newest_first.take_while(|batch| batch.base_offset() >= end).map(Batch::size_bytes).sum()
     }
 
     pub(crate) fn awaits_sync(&self) -> bool {

@@ -95,6 +95,30 @@ async fn batches_are_not_acknowledged_while_the_disk_is_full() {
     assert_eq!(values(cluster.partition(node), 0).await, ["kept", "after"]);
 }
 
+/// openraft appends a burst at once. If it did not fit, the group would be blocked although the disk is not full.
+#[tokio::test]
+async fn a_burst_that_exceeds_the_free_space_is_rejected_in_part() {
+    let cluster = Cluster::new(1).await;
+    cluster.append(batch(&["kept"])).await;
+    let node = &cluster.nodes[&NodeId::new(1)];
+    // The end of a full disk shows that the free space was measured.
+    for (capacity, is_full) in [(0, true), (node.disk.used_bytes() + 1_000_000, false)] {
+        node.disk.set_capacity(Some(capacity));
+        until("the free space is measured", || {
+            node.storage.tick();
+            (node.partition.status().disk_full == is_full).then_some(())
+        })
+        .await;
+    }
+    let large = batch(&[&"x".repeat(100_000)]);
+    let mut burst = Vec::new();
+    for _ in 0..20 {
+        burst.push(within(node.partition.enqueue(produce(large.clone()))).await.unwrap());
+    }
+    let last = within(burst.pop().unwrap().wait()).await;
+    assert!(matches!(last, Err(ProduceError::DiskFull)), "{last:?}");
+}
+
 #[tokio::test]
 async fn a_restarted_leader_does_not_reuse_ids_of_lost_entries() {
     let mut cluster = Cluster::new(3).await;

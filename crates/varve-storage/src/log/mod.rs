@@ -591,10 +591,10 @@ impl PartitionLog {
         self.0.lock().waits_for_space
     }
 
-    /// Whether a batch of this size would be accepted now.
+    /// Whether a batch of this size would be accepted, if `earlier_bytes` were appended before it.
     #[must_use]
-    pub fn has_room_for_batch(&self, bytes: usize) -> bool {
-        !self.waits_for_space() && self.0.shared.has_room_for_new(frame_len(bytes))
+    pub fn has_room_for_batch(&self, bytes: usize, earlier_bytes: usize) -> bool {
+        !self.waits_for_space() && self.0.shared.has_room_after(earlier_bytes as u64, frame_len(bytes))
     }
 
     /// Whether a command of this size would be accepted now. A small one may use the reserve.
@@ -603,7 +603,7 @@ impl PartitionLog {
         if bytes <= RESERVE_COMMAND_BYTES_MAX {
             !self.waits_for_space()
         } else {
-            self.has_room_for_batch(bytes)
+            self.has_room_for_batch(bytes, 0)
         }
     }
 
