@@ -26,6 +26,8 @@ const READING_AGE_MAX: Duration = Duration::from_secs(600);
 const WALL_JUMP_MS_MAX: i64 = 20 * 3_600_000;
 /// How long such a jump is ignored. If it is right, records get times that are too early meanwhile, so this is short.
 const WALL_JUMP_IGNORED_FOR: Duration = Duration::from_secs(600);
+/// How long a clock that has jumped back may return to its former time without counting as a jump ahead.
+const RETURN_TIME_MAX: Duration = Duration::from_secs(600);
 /// Greater jumps of the agreed time are filtered for retention.
 const RETENTION_JUMP_MS_MAX: i64 = 60_000;
 /// How long such a jump is ignored, so that an operator can correct the clocks first.
@@ -184,7 +186,11 @@ impl JumpFilter {
                 return expected;
             }
         }
-        self.followed = Some(Reading { time, at: now });
+        let may_return = ahead_ms < -self.jump_ms_max
+            && self.followed.is_some_and(|followed| now.duration_since(followed.at) < RETURN_TIME_MAX);
+        if !may_return {
+            self.followed = Some(Reading { time, at: now });
+        }
         self.jumped = None;
         time
     }
@@ -264,6 +270,15 @@ mod tests {
         assert_eq!(time_at(NOW + 30 * DAY_MS), NOW + 3_600_000, "each jump has to last");
         advance(WALL_JUMP_IGNORED_FOR).await;
         assert_eq!(time_at(NOW + 30 * DAY_MS), NOW + 30 * DAY_MS);
+    }
+
+    /// Otherwise records would get the wrong time after the correction, and be deleted too early.
+    #[tokio::test(start_paused = true)]
+    async fn correction_of_a_short_jump_back_is_followed_at_once() {
+        let (clocks, _) = clocks(NOW, &[]);
+        for shown in [NOW, NOW - 365 * DAY_MS, NOW].map(Timestamp::new) {
+            assert_eq!(clocks.agreed(shown), shown);
+        }
     }
 
     #[tokio::test(start_paused = true)]
