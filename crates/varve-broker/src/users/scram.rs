@@ -149,7 +149,8 @@ impl Verifier {
     /// looks like that of a user.
     pub(crate) fn decoy(hash: ScramHash, secret: &str, name: &str) -> Self {
         let derive = |purpose: &str| {
-            let message = [purpose, hash.mechanism(), name].join("\0");
+            // Without the mechanism: a user has the same salt for both, and clients can compare them.
+            let message = [purpose, name].join("\0");
             ScramHash::Sha512.hmac(secret.as_bytes(), message.as_bytes())
         };
         let key_bytes = hash.digest_algorithm().output_len();
@@ -444,6 +445,8 @@ mod tests {
         let user = start(Verifier::of_password(ScramHash::Sha256, "x", &[7; SALT_BYTES]));
         assert_eq!(decoy("secret", "a").len(), user.len());
         assert_eq!(decoy("secret", "a"), decoy("secret", "a"), "a salt that changes would give it away");
+        let other_mechanism = start(Verifier::decoy(ScramHash::Sha512, "secret", "a"));
+        assert_eq!(decoy("secret", "a"), other_mechanism, "a user has one salt for both mechanisms");
         assert_ne!(decoy("secret", "a"), decoy("secret", "b"));
         assert_ne!(decoy("secret", "a"), decoy("other", "a"));
     }
