@@ -108,7 +108,7 @@ impl From<ClientError> for Problem {
             Some(Reason::Unimplemented) => {
                 (StatusCode::BAD_GATEWAY, "The servers are older than this console.")
             }
-            Some(Reason::InvalidRequest | Reason::InvalidTopicName | Reason::Quota) => {
+            Some(Reason::InvalidRequest | Reason::InvalidTopicName | Reason::KeyMissing | Reason::Quota) => {
                 (StatusCode::UNPROCESSABLE_ENTITY, "")
             }
             _ => (StatusCode::BAD_GATEWAY, ""),
