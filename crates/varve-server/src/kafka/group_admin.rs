@@ -62,12 +62,15 @@ pub(super) async fn describe_groups(call: Call, request: DescribeGroupsRequest) 
 
 async fn describe_group(call: &Call, group_id: String, include_operations: bool) -> DescribedGroup {
     match call.broker().describe_group(&call.ctx, &group_id).await {
-        Ok(Some(group)) => {
+        Ok(group) => {
             let authorized_operations =
                 authorized_operations(&call.ctx, Object::Group(&group_id), include_operations).await;
-            DescribedGroup { authorized_operations, ..described_group(group_id, group) }
+            let described = match group {
+                Some(group) => described_group(group_id, group),
+                None => missing_group(call, group_id),
+            };
+            DescribedGroup { authorized_operations, ..described }
         }
-        Ok(None) => missing_group(call, group_id),
         Err(error) => DescribedGroup {
             error_code: call.coordinator_code(&error),
             error_message: Some(error.message),

@@ -159,15 +159,26 @@ async fn member_of_a_classic_group_joins_commits_and_leaves() {
         (listed.groups[0].group_id.as_str(), listed.groups[0].group_state.as_str()),
         (GROUP, "Stable")
     );
-    let described =
-        client.ask(DescribeGroupsRequest { groups: vec![GROUP.to_owned()], ..Default::default() }).await;
+    let groups = vec![GROUP.to_owned()];
+    let described = client.ask(DescribeGroupsRequest { groups, include_authorized_operations: true }).await;
     assert_eq!(described.groups[0].members[0].client_id, "test");
+    assert!(described.groups[0].authorized_operations > 0);
 
     let member = LeaveGroupMember { member_id: joined.member_id.clone(), ..Default::default() };
     let request =
         LeaveGroupRequest { group_id: GROUP.to_owned(), members: vec![member], ..Default::default() };
     assert_eq!(client.ask(request).await.members[0].error_code, ErrorCode::NONE);
     assert_eq!(client.ask(heartbeat(joined.generation_id)).await.error_code, ErrorCode::UNKNOWN_MEMBER_ID);
+}
+
+#[tokio::test]
+async fn missing_group_has_authorized_operations() {
+    let (_node, mut client) = start().await;
+    let groups = vec![GROUP.to_owned()];
+    let request = DescribeGroupsRequest { groups, include_authorized_operations: true };
+    let group = client.ask_in(5, request).await.groups.remove(0);
+    assert_eq!((group.error_code, group.group_state.as_str()), (ErrorCode::NONE, "Dead"));
+    assert!(group.authorized_operations > 0);
 }
 
 /// A member waits until all others have joined again, which can take minutes.
