@@ -373,7 +373,7 @@ mod tests {
             br#"{"command":"recreate_partition","partition":4,"replica":3,"non_voters":[5],"generation":7}"#,
             br#"{"command":"report","node":1,"leading":[{"partition":4,"term":2,"settled":7},{"partition":6,"term":2,"stalled":3}],"damaged":[5]}"#,
         ];
-        for bytes in all {
+        for &bytes in all {
             let command = Command::decode(bytes).unwrap();
             assert_eq!(String::from_utf8(command.encode()).unwrap(), String::from_utf8_lossy(bytes));
         }
