@@ -9,7 +9,7 @@ use futures::{StreamExt, stream};
 use tokio::time::{Instant, timeout, timeout_at};
 use varve_authz::Object;
 use varve_controller::{Command, MetadataError, Node, Placement, Response};
-use varve_replica::{Consistency, GroupError, GroupMembers, Partition, Progress, ReadError};
+use varve_replica::{Consistency, Partition, Progress, RaftGroupError, RaftMembers, ReadError};
 use varve_types::{ApiError, NodeId, Offset, PartitionId, Reason, Term, Timestamp, meta};
 
 use crate::access::{Principal, RequestContext};
@@ -316,7 +316,7 @@ impl Broker {
         let replica = match target.as_ref().map(TopicPartition::replica) {
             _ if partition == PartitionId::CONTROLLER => self.view.metadata.partition(),
             Some(Replica::Open(replica)) => replica,
-            _ => return Err(group_error(GroupError::NotLeader { leader: None })),
+            _ => return Err(group_error(RaftGroupError::NotLeader { leader: None })),
         };
         let candidates = self.candidates(&replica.members().map_err(group_error)?, to)?;
         let mut refusal =
@@ -335,7 +335,7 @@ impl Broker {
     }
 
     /// The voters to ask to lead, the best first: the requested one, or all others that are alive.
-    fn candidates(&self, members: &GroupMembers, requested: Option<NodeId>) -> Result<Vec<NodeId>, ApiError> {
+    fn candidates(&self, members: &RaftMembers, requested: Option<NodeId>) -> Result<Vec<NodeId>, ApiError> {
         let refuse = |message: String| Err(refused(message));
         match requested {
             Some(node) if self.view.full_disks().contains(&node) => refuse(format!(
@@ -352,7 +352,7 @@ impl Broker {
 
     /// The other voters that are alive, the best first. Those in maintenance would not keep the leadership, and those
     /// with a full disk accept no records.
-    fn successors(&self, members: &GroupMembers) -> Vec<NodeId> {
+    fn successors(&self, members: &RaftMembers) -> Vec<NodeId> {
         let (this, alive, full) = (self.view.this(), self.view.alive(), self.view.full_disks());
         let in_maintenance = self.view.in_maintenance();
         let others = members.voters.iter().copied().filter(|node| *node != this && alive.contains(node));
@@ -410,7 +410,7 @@ impl Broker {
 
     /// The successors, the best first. Nodes that do not serve clients are the last: after a crash, a node can take
     /// minutes to start.
-    fn successors_at_stop(&self, members: &GroupMembers, serving: &BTreeSet<NodeId>) -> Vec<NodeId> {
+    fn successors_at_stop(&self, members: &RaftMembers, serving: &BTreeSet<NodeId>) -> Vec<NodeId> {
         let mut successors = self.successors(members);
         successors.sort_by_key(|node| !serving.contains(node));
         successors
@@ -823,7 +823,7 @@ mod tests {
         let cluster = TestCluster::start(3).await;
         let [first, second, third] = [1, 2, 3].map(NodeId::new);
         let broker = &cluster.brokers[&first];
-        let members = GroupMembers { voters: [first, second, third].into(), ..GroupMembers::default() };
+        let members = RaftMembers { voters: [first, second, third].into(), ..RaftMembers::default() };
         let successors = |serving: BTreeSet<NodeId>| broker.successors_at_stop(&members, &serving);
         assert_eq!(successors(BTreeSet::from([second, third])), [second, third]);
         assert_eq!(successors(BTreeSet::from([third])), [third, second]);

@@ -8,7 +8,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use varve_env::Env;
 use varve_net::PeerClient;
-use varve_replica::{GroupTiming, Peers};
+use varve_replica::{Peers, RaftTiming};
 use varve_storage::Storage;
 use varve_types::{ApiError, Reason};
 
@@ -87,7 +87,7 @@ pub struct BrokerConfig {
     /// The defaults for topics.
     pub topic_defaults: TopicDefaults,
     /// The timing of elections.
-    pub timing: GroupTiming,
+    pub timing: RaftTiming,
     /// How often retention is applied.
     pub retention_interval: Duration,
     /// A consumer group is deleted after this time without members and commits.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use thiserror::Error;
 use varve_controller::MetadataError;
-use varve_replica::{GroupError, OpenReplicaError, ProduceError, ReadError};
+use varve_replica::{OpenReplicaError, ProduceError, RaftGroupError, ReadError};
 use varve_storage::{Damage, OpenError, StopReason};
 use varve_types::{ApiError, BatchError, BuildError, NodeId, Offset, PushError, Reason, meta};
 
@@ -200,12 +200,12 @@ pub(crate) fn unexpected_response() -> ApiError {
 }
 
 /// A failed change of a Raft group's members or leader.
-pub(crate) fn group_error(error: GroupError) -> ApiError {
+pub(crate) fn group_error(error: RaftGroupError) -> ApiError {
     let message = error.to_string();
     match error {
-        GroupError::NotLeader { leader } => not_leader(message, leader),
-        GroupError::Unknown => ApiError::new(Reason::CommitUnknown, message),
-        GroupError::Stopped => ApiError::new(Reason::ShuttingDown, message),
+        RaftGroupError::NotLeader { leader } => not_leader(message, leader),
+        RaftGroupError::Unknown => ApiError::new(Reason::CommitUnknown, message),
+        RaftGroupError::Stopped => ApiError::new(Reason::ShuttingDown, message),
         _ => ApiError::new(Reason::ChangeRefused, message),
     }
 }

@@ -16,7 +16,7 @@ use varve_env::disk::FaultyDisk;
 use varve_env::net::BoxStream;
 use varve_env::{Env, SeededEntropy};
 use varve_net::{OpenGate, PeerClient, PeerHandler, PeerIdentity, PeerNetwork, serve_peer};
-use varve_replica::{Acks, CommandLog, GroupSettings, GroupTiming, MemoryNetwork, Partition, Peers, Produce};
+use varve_replica::{Acks, CommandLog, MemoryNetwork, Partition, Peers, Produce, RaftSettings, RaftTiming};
 use varve_storage::{Storage, StorageConfig};
 use varve_telemetry::Telemetry;
 use varve_types::{
@@ -210,7 +210,7 @@ impl TestCluster {
             env: broker.env.clone(),
             storage: self.storages[&broker.view.this()].clone(),
             peers: broker.peers.clone(),
-            timing: GroupTiming::default(),
+            timing: RaftTiming::default(),
             view: broker.view.clone(),
             forwarder: broker.forwarder.clone(),
         }
@@ -292,8 +292,8 @@ async fn config(
     let storage = Storage::open(&env, Path::new("/data"), StorageConfig::default()).unwrap();
     let peers = Peers::new(node, network.of(node), Arc::clone(&env.clock));
     network.connect(&peers);
-    let timing = GroupTiming { heartbeat_ms: 50, election_ms: 500 };
-    let group = GroupSettings { timing, voters: voters.clone(), ..GroupSettings::default() };
+    let timing = RaftTiming { heartbeat_ms: 50, election_ms: 500 };
+    let group = RaftSettings { timing, voters: voters.clone(), ..RaftSettings::default() };
     let metadata =
         CommandLog::join(&env, &storage, PartitionId::CONTROLLER, &peers, &group, MetadataState::default());
     let known = |id| KnownPeer { id, rpc_addr: NO_ADDR.to_owned(), gossip_addr: String::new() };

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use varve_env::{Env, SeededEntropy};
 use varve_replica::{
-    Acks, GroupSettings, MemoryNetwork, Partition, PartitionSettings, Peers, Produce, ProduceError,
+    Acks, MemoryNetwork, Partition, PartitionSettings, Peers, Produce, ProduceError, RaftSettings,
 };
 use varve_storage::{Storage, StorageConfig};
 use varve_types::{Batch, BatchBuilder, Compression, NodeId, PartitionId, Timestamp};
@@ -63,7 +63,7 @@ async fn open(dir: &Path, number: u64, voters: u64, network: &MemoryNetwork) -> 
     let peers = Peers::new(node, network.of(node), Arc::clone(&env.clock));
     network.connect(&peers);
     let voters: BTreeSet<NodeId> = (1..=voters).map(NodeId::new).collect();
-    let group = GroupSettings { voters, ..GroupSettings::default() };
+    let group = RaftSettings { voters, ..RaftSettings::default() };
     let partition = Partition::join(&env, &storage, ID, &peers, settings, &group).await.unwrap();
     (partition, storage)
 }

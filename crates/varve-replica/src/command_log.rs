@@ -1,11 +1,11 @@
 //! [`CommandLog`]: a replicated log of commands and the state machine that applies them.
 
 use crate::erased_arc::ErasedArc;
-use crate::raft::{CommandApplier, Group, Responses};
+use crate::raft::{CommandApplier, RaftGroup, Responses};
 use crate::replica::open_log;
 use crate::{
-    CommandLogSettings, FollowerState, GroupError, GroupMembers, GroupSettings, OpenReplicaError, Partition,
-    Peers, ProduceError, Progress,
+    CommandLogSettings, FollowerState, OpenReplicaError, Partition, Peers, ProduceError, Progress,
+    RaftGroupError, RaftMembers, RaftSettings,
 };
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
@@ -57,7 +57,7 @@ pub trait StateMachine: Clone + Debug + Send + Sync + 'static {
 
 /// A replicated log of commands and its state machine. Clones share the replica.
 pub struct CommandLog<S: StateMachine> {
-    group: ErasedArc<Group>,
+    group: ErasedArc<RaftGroup>,
     partition: Partition,
     /// The responses of applied commands, for the proposals on this node.
     responses: Arc<Responses<S::Response>>,
@@ -95,7 +95,7 @@ impl<S: StateMachine> CommandLog<S> {
         storage: &Storage,
         id: PartitionId,
         peers: &Peers,
-        group: &GroupSettings,
+        group: &RaftSettings,
         initial: S,
     ) -> Result<Self, OpenReplicaError> {
         Self::join_with(env, storage, id, peers, group, initial, CommandLogSettings::default()).await
@@ -110,7 +110,7 @@ impl<S: StateMachine> CommandLog<S> {
         storage: &Storage,
         id: PartitionId,
         peers: &Peers,
-        group: &GroupSettings,
+        group: &RaftSettings,
         initial: S,
         settings: CommandLogSettings,
     ) -> Result<Self, OpenReplicaError> {
@@ -124,7 +124,7 @@ impl<S: StateMachine> CommandLog<S> {
         let commands =
             CommandApplier::new(initial, publish, Arc::clone(&responses), Arc::clone(&unsupported), settings);
         let started =
-            Group::start(env, storage, id, peers, group, log.clone(), Some(Box::new(commands))).await;
+            RaftGroup::start(env, storage, id, peers, group, log.clone(), Some(Box::new(commands))).await;
         // The start may have found damage that opening the log does not detect.
         let group = started.map_err(|error| log.damage().map_or(error, damaged))?;
         let partition = Partition::of_commands(env, Arc::clone(&group));
@@ -176,11 +176,11 @@ impl<S: StateMachine> CommandLog<S> {
     ///
     /// # Errors
     /// If the replica has stopped.
-    pub async fn ready(&self) -> Result<(), GroupError> {
+    pub async fn ready(&self) -> Result<(), RaftGroupError> {
         loop {
             match self.linearize().await {
                 // Each attempt has already waited for a leader.
-                Err(GroupError::NotLeader { .. }) => tokio::task::yield_now().await,
+                Err(RaftGroupError::NotLeader { .. }) => tokio::task::yield_now().await,
                 outcome => return outcome,
             }
         }
@@ -191,7 +191,7 @@ impl<S: StateMachine> CommandLog<S> {
     ///
     /// # Errors
     /// If no leader responds.
-    pub async fn linearize(&self) -> Result<(), GroupError> {
+    pub async fn linearize(&self) -> Result<(), RaftGroupError> {
         self.group.linearize().await
     }
 
@@ -204,7 +204,7 @@ impl<S: StateMachine> CommandLog<S> {
 
     /// The members of the log's group.
     #[must_use]
-    pub fn members(&self) -> GroupMembers {
+    pub fn members(&self) -> RaftMembers {
         self.group.members()
     }
 

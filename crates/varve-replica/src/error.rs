@@ -156,7 +156,7 @@ pub enum ProduceError {
 
 /// A change of a group was not made, or its outcome is unknown.
 #[derive(Clone, Debug, Error)]
-pub enum GroupError {
+pub enum RaftGroupError {
     /// Another replica leads.
     #[error("this replica is not the leader")]
     NotLeader {

@@ -26,7 +26,7 @@ mod settings;
 mod status;
 
 pub use command_log::{CommandLog, StateMachine};
-pub use error::{GroupError, OpenReplicaError, ProduceError, ReadError};
+pub use error::{OpenReplicaError, ProduceError, RaftGroupError, ReadError};
 pub use offline::{StoredOffsets, read_state};
 pub use partition::{Partition, ProgressWatcher};
 pub use produce::{Acks, Pending, Produce, Produced, RejectedProduce};
@@ -37,10 +37,10 @@ pub use raft::{PeerError, PeerNetwork, PeerRequest, PeerResponse, Peers, WireNet
 pub use raw_commands::RawCommands;
 pub use read::{Consistency, ReadBatches, Start};
 pub use settings::{
-    COMMAND_BYTES_MAX, COMMAND_STATE_BYTES_MAX, CommandLogSettings, GroupSettings, GroupTiming,
-    IN_FLIGHT_BYTES_MAX, PartitionSettings,
+    COMMAND_BYTES_MAX, COMMAND_STATE_BYTES_MAX, CommandLogSettings, IN_FLIGHT_BYTES_MAX, PartitionSettings,
+    RaftSettings, RaftTiming,
 };
-pub use status::{FollowerState, GroupMembers, LaggingFollower, PartitionStatus, Progress};
+pub use status::{FollowerState, LaggingFollower, PartitionStatus, Progress, RaftMembers};
 
 /// Entry points of the fuzz targets.
 #[cfg(any(test, feature = "testing"))]

@@ -2,13 +2,13 @@
 
 use crate::erased_arc::ErasedArc;
 use crate::produce::{CommitWaiter, Pending, Proposal};
-use crate::raft::{Group, Peers, Proposer, last_known_state};
+use crate::raft::{Peers, Proposer, RaftGroup, last_known_state};
 use crate::replica::{Replica, open_log};
 use crate::settings::{IN_FLIGHT_BATCH_BYTES_MIN, IN_FLIGHT_BYTES_MAX, PartitionSettings};
 use crate::status::CommitState;
 use crate::{
-    Consistency, FollowerState, GroupError, GroupMembers, GroupSettings, LaggingFollower, OpenReplicaError,
-    PartitionStatus, Produce, ProduceError, Produced, Progress, ReadBatches, ReadError, RejectedProduce,
+    Consistency, FollowerState, LaggingFollower, OpenReplicaError, PartitionStatus, Produce, ProduceError,
+    Produced, Progress, RaftGroupError, RaftMembers, RaftSettings, ReadBatches, ReadError, RejectedProduce,
     Start,
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -59,7 +59,7 @@ impl Partition {
         id: PartitionId,
         peers: &Peers,
         settings: PartitionSettings,
-        group: &GroupSettings,
+        group: &RaftSettings,
     ) -> Result<Self, OpenReplicaError> {
         let producers_max = settings.log.producers_max;
         let log = open_log(env, storage, id, settings.log).await?;
@@ -67,7 +67,7 @@ impl Partition {
         let member = if log.damage().is_some() {
             None
         } else {
-            match Group::start(env, storage, id, peers, group, log.clone(), None).await {
+            match RaftGroup::start(env, storage, id, peers, group, log.clone(), None).await {
                 Ok(group) => Some(group),
                 // The start has read a damaged entry.
                 Err(_) if log.damage().is_some() => None,
@@ -112,7 +112,7 @@ impl Partition {
     }
 
     /// A partition that holds commands: it has no proposer, and rejects records.
-    pub(crate) fn of_commands(env: &Env, group: Arc<Group>) -> Self {
+    pub(crate) fn of_commands(env: &Env, group: Arc<RaftGroup>) -> Self {
         let (proposals, _) = mpsc::unbounded_channel();
         Self::new(env, Replica::Member(group), proposals)
     }
@@ -204,7 +204,7 @@ impl Partition {
         while !self.shared.is_recovered.load(Ordering::Acquire) {
             match group.linearize().await {
                 Ok(()) => self.shared.is_recovered.store(true, Ordering::Release),
-                Err(GroupError::NotLeader { .. }) => tokio::time::sleep(RECOVERY_PAUSE).await,
+                Err(RaftGroupError::NotLeader { .. }) => tokio::time::sleep(RECOVERY_PAUSE).await,
                 Err(_) => return Err(ReadError::ShuttingDown),
             }
         }
@@ -271,7 +271,7 @@ impl Partition {
             }
             (Consistency::Linearizable, Replica::Member(group)) => {
                 group.linearize().await.map_err(|error| match error {
-                    GroupError::NotLeader { leader } => ReadError::NotLeader { leader },
+                    RaftGroupError::NotLeader { leader } => ReadError::NotLeader { leader },
                     // A damaged replica has left its group.
                     _ if self.log().damage().is_some() => ReadError::NotLeader { leader: None },
                     _ => ReadError::ShuttingDown,
@@ -435,7 +435,7 @@ impl Partition {
     ///
     /// # Errors
     /// If the replica is damaged and does not participate in its group.
-    pub fn members(&self) -> Result<GroupMembers, GroupError> {
+    pub fn members(&self) -> Result<RaftMembers, RaftGroupError> {
         Ok(self.shared.replica.group()?.members())
     }
 
@@ -443,7 +443,7 @@ impl Partition {
     ///
     /// # Errors
     /// If the replica is damaged and does not participate in its group.
-    pub fn followers(&self) -> Result<BTreeMap<NodeId, FollowerState>, GroupError> {
+    pub fn followers(&self) -> Result<BTreeMap<NodeId, FollowerState>, RaftGroupError> {
         Ok(self.shared.replica.group()?.followers())
     }
 
@@ -451,7 +451,7 @@ impl Partition {
     ///
     /// # Errors
     /// If the replica is damaged and does not participate in its group.
-    pub async fn lagging_followers(&self) -> Result<Vec<LaggingFollower>, GroupError> {
+    pub async fn lagging_followers(&self) -> Result<Vec<LaggingFollower>, RaftGroupError> {
         let behind = self.followers()?.into_iter().filter(|(_, state)| state.lag_entries > 0);
         let behind: Vec<_> = behind.collect();
         if behind.is_empty() {
@@ -472,7 +472,7 @@ impl Partition {
     ///
     /// # Errors
     /// If this replica does not lead, or the change is rejected or its outcome unknown.
-    pub async fn add_learner(&self, node: NodeId) -> Result<(), GroupError> {
+    pub async fn add_learner(&self, node: NodeId) -> Result<(), RaftGroupError> {
         self.shared.replica.group()?.add_learner(node).await
     }
 
@@ -480,18 +480,18 @@ impl Partition {
     ///
     /// # Errors
     /// As for [`Partition::add_learner`].
-    pub async fn remove_learner(&self, node: NodeId) -> Result<(), GroupError> {
+    pub async fn remove_learner(&self, node: NodeId) -> Result<(), RaftGroupError> {
         self.shared.replica.group()?.remove_learner(node).await
     }
 
     /// Replaces the set of voters at once. New voters must already be learners with entries. A removed voter leaves the
     /// group. If the new set is smaller, this first waits until a majority of it has caught up. Cancelling this future
     /// does not cancel a change that has begun; repeating the call completes a change that a failed leader has left half
-    /// done ([`GroupMembers::changing`]).
+    /// done ([`RaftMembers::changing`]).
     ///
     /// # Errors
     /// As for [`Partition::add_learner`].
-    pub async fn change_voters(&self, voters: &BTreeSet<NodeId>) -> Result<(), GroupError> {
+    pub async fn change_voters(&self, voters: &BTreeSet<NodeId>) -> Result<(), RaftGroupError> {
         self.shared.replica.group()?.change_voters(voters).await
     }
 
@@ -500,7 +500,7 @@ impl Partition {
     ///
     /// # Errors
     /// As for [`Partition::add_learner`]. Rejected if `to` is no voter, does not respond, or lags far behind.
-    pub async fn transfer_leadership(&self, to: impl Into<Option<NodeId>>) -> Result<(), GroupError> {
+    pub async fn transfer_leadership(&self, to: impl Into<Option<NodeId>>) -> Result<(), RaftGroupError> {
         let to = to.into();
         self.shared.replica.group()?.transfer_leadership(to).await
     }

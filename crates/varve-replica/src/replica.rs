@@ -1,8 +1,8 @@
 //! A replica: a member of a consensus group, or a damaged log that can only be read.
 
-use crate::raft::Group;
+use crate::raft::RaftGroup;
 use crate::status::CommitState;
-use crate::{GroupError, OpenReplicaError, Progress};
+use crate::{OpenReplicaError, Progress, RaftGroupError};
 use std::sync::Arc;
 use tokio::sync::watch;
 use varve_env::Env;
@@ -20,7 +20,7 @@ pub(crate) enum Replica {
         state: watch::Sender<CommitState>,
     },
     /// A member of its consensus group.
-    Member(Arc<Group>),
+    Member(Arc<RaftGroup>),
 }
 
 impl Replica {
@@ -52,9 +52,9 @@ impl Replica {
         }
     }
 
-    pub(crate) fn group(&self) -> Result<&Arc<Group>, GroupError> {
+    pub(crate) fn group(&self) -> Result<&Arc<RaftGroup>, RaftGroupError> {
         match self {
-            Self::ReadOnly { .. } => Err(GroupError::Damaged),
+            Self::ReadOnly { .. } => Err(RaftGroupError::Damaged),
             Self::Member(group) => Ok(group),
         }
     }

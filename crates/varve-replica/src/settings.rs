@@ -64,7 +64,7 @@ const HEARTBEAT_SPACING: Duration = Duration::from_micros(500);
 
 /// Heartbeat interval and election timeout. All members of a group must use the same values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct GroupTiming {
+pub struct RaftTiming {
     /// Milliseconds between a leader's heartbeats. Nodes with many groups use longer intervals, up to `election_ms`.
     pub heartbeat_ms: u64,
     /// Shortest election timeout in milliseconds, longer than a heartbeat interval. The longest one is twice as long.
@@ -73,7 +73,7 @@ pub struct GroupTiming {
     pub election_ms: u64,
 }
 
-impl Default for GroupTiming {
+impl Default for RaftTiming {
     fn default() -> Self {
         Self { heartbeat_ms: 200, election_ms: 500 }
     }
@@ -81,9 +81,9 @@ impl Default for GroupTiming {
 
 /// Settings with which a replica joins its group.
 #[derive(Clone, Debug, Default)]
-pub struct GroupSettings {
+pub struct RaftSettings {
     /// Heartbeat interval and election timeout.
-    pub timing: GroupTiming,
+    pub timing: RaftTiming,
     /// The voters of a new group; all of them must get the same set. Empty for a replica that joins an existing group.
     /// Ignored if the log is not empty.
     pub voters: BTreeSet<NodeId>,
@@ -98,7 +98,7 @@ pub struct GroupSettings {
     pub sole_voter: bool,
 }
 
-impl GroupTiming {
+impl RaftTiming {
     /// The heartbeat interval of a leader on a node with this many groups. It grows with them, up to the shortest
     /// election timeout, to limit the cost of idle groups.
     pub(crate) fn heartbeat(self, groups: usize) -> Duration {
@@ -123,7 +123,7 @@ impl GroupTiming {
         Duration::from_millis(self.election_ms.saturating_mul(4))
     }
 
-    /// How long a leader pauses its requests after [`GroupTiming::quorum_loss_max`]: enough for the others to notice,
+    /// How long a leader pauses its requests after [`RaftTiming::quorum_loss_max`]: enough for the others to notice,
     /// to wait for their election timeouts, and to elect a leader.
     pub(crate) fn quorum_backoff(self) -> Duration {
         Duration::from_millis(self.election_ms.saturating_mul(6))

@@ -64,7 +64,7 @@ pub struct PartitionStatus {
 
 /// The members of a group according to its newest membership entry, committed or not.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct GroupMembers {
+pub struct RaftMembers {
     /// The voters. During a joint change, the old and the new ones.
     pub voters: BTreeSet<NodeId>,
     /// The learners: members that replicate the log but do not vote.

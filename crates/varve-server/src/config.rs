@@ -9,7 +9,7 @@ use thiserror::Error;
 use varve_broker::limits::PRODUCE_BYTES_IN_FLIGHT_MAX;
 use varve_broker::topics::TopicDefaults;
 use varve_net::MuxLimits;
-use varve_replica::GroupTiming;
+use varve_replica::RaftTiming;
 use varve_storage::{SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, StorageConfig};
 use varve_tls::ServerTlsSettings;
 use varve_types::{RECORD_BYTES_MAX, RECORD_BYTES_SETTING_MAX};
@@ -47,7 +47,7 @@ pub struct NodeConfig {
     /// How other nodes are found.
     pub discovery: Discovery,
     /// The timing of elections. It must be the same on all nodes.
-    pub timing: GroupTiming,
+    pub timing: RaftTiming,
     /// The time after which a failed node's replicas are replaced.
     pub replacement_delay: Duration,
     /// For how long the other nodes must agree before the controller continues with this one alone. Longer than the
@@ -174,7 +174,7 @@ impl NodeConfig {
             rack: String::new(),
             bootstrap: false,
             discovery: Discovery::Alone,
-            timing: GroupTiming::default(),
+            timing: RaftTiming::default(),
             replacement_delay: REPLACEMENT_DELAY,
             recovery_confirmation: RECOVERY_CONFIRMATION,
             auto_create_topics: true,

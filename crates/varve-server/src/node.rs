@@ -21,7 +21,7 @@ use varve_controller::FeatureLevel;
 use varve_env::Env;
 use varve_env::net::Network;
 use varve_net::{Mux, NodeCheck, PeerClient, PeerIdentity, TlsClientNetwork, TlsPeerNetwork};
-use varve_replica::{GroupTiming, Peers, WireNetwork};
+use varve_replica::{Peers, RaftTiming, WireNetwork};
 use varve_storage::{Storage, nested_data_dirs};
 
 use crate::error::{FailureSignal, FatalError, StartError, StopError};
@@ -680,7 +680,7 @@ async fn watch_metadata(
     storage: Storage,
     view: ClusterView,
     client: Arc<dyn ClusterClient>,
-    timing: GroupTiming,
+    timing: RaftTiming,
     recovery: ControllerRecovery,
     failure: FailureSignal,
 ) {

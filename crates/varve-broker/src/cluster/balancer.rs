@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use varve_controller::{Command, Liveness, Metadata, Node, NodeState, controller_voters, plan};
-use varve_replica::{FollowerState, GroupError, GroupMembers, Partition};
+use varve_replica::{FollowerState, Partition, RaftGroupError, RaftMembers};
 use varve_types::{NodeId, PartitionId};
 
 use super::addresses::next_change;
@@ -268,14 +268,14 @@ fn is_current(follower: &FollowerState) -> bool {
 }
 
 /// A change of the controller's group.
-enum GroupChange {
+enum RaftGroupChange {
     HandOver(NodeId),
     AddLearner(NodeId),
     RemoveLearner(NodeId),
     ChangeVoters(BTreeSet<NodeId>),
 }
 
-impl fmt::Display for GroupChange {
+impl fmt::Display for RaftGroupChange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::HandOver(node) => {
@@ -296,13 +296,13 @@ fn next_group_change(
     view: &ClusterView,
     gossiping: &BTreeSet<NodeId>,
     eligible: &Liveness,
-    members: &GroupMembers,
-) -> Option<GroupChange> {
+    members: &RaftMembers,
+) -> Option<RaftGroupChange> {
     let state = view.state();
     if members.changing {
         // A former leader has left this change half done. It must be completed before any other change.
         let voters = controller_voters(&state, eligible, &members.voters, view.this());
-        return Some(GroupChange::ChangeVoters(voters.unwrap_or_else(|| members.voters.clone())));
+        return Some(RaftGroupChange::ChangeVoters(voters.unwrap_or_else(|| members.voters.clone())));
     }
     if eligible.full.contains(&view.this()) {
         let followers = view.metadata.followers();
@@ -312,30 +312,30 @@ fn next_group_change(
                 && followers.get(node).is_some_and(is_current)
         };
         if let Some(successor) = members.voters.iter().copied().find(can_lead) {
-            return Some(GroupChange::HandOver(successor));
+            return Some(RaftGroupChange::HandOver(successor));
         }
     }
     let is_member = |node: NodeId| members.voters.contains(&node) || members.learners.contains(&node);
     let mut nodes = state.nodes().filter(|node| !node.is_lost()).map(|node| node.id);
     if let Some(node) = nodes.find(|node| !is_member(*node) && gossiping.contains(node)) {
-        return Some(GroupChange::AddLearner(node));
+        return Some(RaftGroupChange::AddLearner(node));
     }
     let has_left = |node: &NodeId| state.node(*node).is_none_or(Node::is_lost);
     if let Some(node) = members.learners.iter().copied().find(has_left) {
-        return Some(GroupChange::RemoveLearner(node));
+        return Some(RaftGroupChange::RemoveLearner(node));
     }
-    controller_voters(&state, eligible, &members.voters, view.this()).map(GroupChange::ChangeVoters)
+    controller_voters(&state, eligible, &members.voters, view.this()).map(RaftGroupChange::ChangeVoters)
 }
 
 /// Changes the controller's group. Returns whether that succeeded.
-async fn change_group(metadata: MetadataLog, change: GroupChange) -> bool {
+async fn change_group(metadata: MetadataLog, change: RaftGroupChange) -> bool {
     let controller = metadata.partition();
     let changed = async {
         match &change {
-            GroupChange::HandOver(node) => hand_over(controller, Some(*node)).await,
-            GroupChange::AddLearner(node) => controller.add_learner(*node).await,
-            GroupChange::RemoveLearner(node) => controller.remove_learner(*node).await,
-            GroupChange::ChangeVoters(voters) => controller.change_voters(voters).await,
+            RaftGroupChange::HandOver(node) => hand_over(controller, Some(*node)).await,
+            RaftGroupChange::AddLearner(node) => controller.add_learner(*node).await,
+            RaftGroupChange::RemoveLearner(node) => controller.remove_learner(*node).await,
+            RaftGroupChange::ChangeVoters(voters) => controller.change_voters(voters).await,
         }
     };
     match timeout(ATTEMPT_TIMEOUT, changed).await {
@@ -356,7 +356,7 @@ async fn change_group(metadata: MetadataLog, change: GroupChange) -> bool {
 
 /// Lets another voter lead a group that this node leads, and waits until it does. `None` chooses the voter with the most
 /// entries. The caller sets a timeout.
-pub(crate) async fn hand_over(replica: &Partition, to: Option<NodeId>) -> Result<(), GroupError> {
+pub(crate) async fn hand_over(replica: &Partition, to: Option<NodeId>) -> Result<(), RaftGroupError> {
     let mut progress = replica.follow();
     let this = progress.now().leader;
     replica.transfer_leadership(to).await?;
@@ -589,9 +589,9 @@ mod tests {
     async fn half_done_change_of_the_voters_is_completed() {
         let cluster = TestCluster::start(3).await;
         let nodes: BTreeSet<NodeId> = cluster.brokers.keys().copied().collect();
-        let members = GroupMembers { voters: nodes.clone(), changing: true, ..GroupMembers::default() };
+        let members = RaftMembers { voters: nodes.clone(), changing: true, ..RaftMembers::default() };
         let eligible = Liveness { alive: nodes.clone(), ..Liveness::default() };
         let change = next_group_change(&cluster.any().view, &nodes, &eligible, &members);
-        assert!(matches!(change, Some(GroupChange::ChangeVoters(voters)) if voters == nodes));
+        assert!(matches!(change, Some(RaftGroupChange::ChangeVoters(voters)) if voters == nodes));
     }
 }

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep, timeout};
 use varve_controller::{Command, DecodeError, Metadata, MetadataError, Response};
 use varve_env::Env;
 use varve_replica::{
-    CommandLog, GroupSettings, GroupTiming, OpenReplicaError, Peers, StateMachine, read_state,
+    CommandLog, OpenReplicaError, Peers, RaftSettings, RaftTiming, StateMachine, read_state,
 };
 use varve_storage::{Finding, OpenError, ReadOnlyStorage, Storage};
 use varve_types::{NodeId, PartitionId, Timestamp};
@@ -113,7 +113,7 @@ pub struct MetadataOpener<'a> {
     /// Its path, for messages.
     pub data_dir: &'a Path,
     /// The timing of elections.
-    pub timing: GroupTiming,
+    pub timing: RaftTiming,
     /// Connections to the other members of the controller's group.
     pub peers: &'a Peers,
     /// This node.
@@ -190,7 +190,7 @@ impl MetadataOpener<'_> {
     async fn join_group(&self) -> Result<MetadataLog, OpenReplicaError> {
         let founder = (self.peers.node() == FOUNDER).then_some(FOUNDER);
         let voters = founder.into_iter().collect();
-        let group = GroupSettings { timing: self.timing, voters, ..GroupSettings::default() };
+        let group = RaftSettings { timing: self.timing, voters, ..RaftSettings::default() };
         let (id, mut has_waited) = (PartitionId::CONTROLLER, false);
         loop {
             let initial = MetadataState(Metadata::new(self.identity.first_producer_id()));
@@ -240,7 +240,7 @@ async fn wait_for_other_leader(
     client: &dyn ClusterClient,
     identity: &NodeIdentity,
     addresses: &AddressBook,
-    timing: GroupTiming,
+    timing: RaftTiming,
 ) -> Result<(), ControllerReport> {
     // A failed leader is reported until an election timeout has passed.
     let confirmed_after = Duration::from_millis(timing.election_ms.saturating_mul(4));
@@ -331,7 +331,7 @@ pub async fn quarantine_damaged_metadata(
     storage: &Storage,
     view: &ClusterView,
     client: &dyn ClusterClient,
-    timing: GroupTiming,
+    timing: RaftTiming,
 ) -> bool {
     let Some(damage) = view.metadata.partition().damage() else { return false };
     let has_others = view.metadata.members().voters.iter().any(|node| *node != view.this());
@@ -467,7 +467,7 @@ mod tests {
         let (view, storage) = (&broker.view, &cluster.storages[&broker.view.this()]);
         view.metadata.partition().mark_damaged();
         let quarantine = async || {
-            let timing = GroupTiming::default();
+            let timing = RaftTiming::default();
             quarantine_damaged_metadata(&broker.env, storage, view, &*cluster.client, timing).await
         };
         let quarantined = || storage.quarantined_count(PartitionId::CONTROLLER).unwrap();

@@ -9,7 +9,7 @@ use futures::future::try_join_all;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep, timeout};
 use varve_controller::{Command, LedPartition, Metadata, Placement, REPORT_ENTRIES_MAX};
-use varve_replica::{GroupError, Partition, Progress};
+use varve_replica::{Partition, Progress, RaftGroupError};
 use varve_types::{NodeId, PartitionId, Term};
 
 use super::{ReplicaChanges, has_other_voters};
@@ -425,14 +425,14 @@ pub(crate) async fn transfer_if_fit(
     id: PartitionId,
     partition: &Partition,
     follower: NodeId,
-) -> Result<(), GroupError> {
+) -> Result<(), RaftGroupError> {
     let reason = match forwarder.describe_replica(follower, id).await {
         None => format!("node {follower} does not answer: wait until it has started"),
         // It would hand over the leadership again.
         Some(report) if report.has_failed => format!("the replica on node {follower} is damaged"),
         Some(_) => return partition.transfer_leadership(follower).await,
     };
-    Err(GroupError::Refused { reason })
+    Err(RaftGroupError::Refused { reason })
 }
 
 /// Whether the group has two members and a leader, so both participate. If one of them is damaged, the controller lets
@@ -462,7 +462,7 @@ async fn change_members(
     partition: &Partition,
     wanted: &BTreeSet<NodeId>,
     forwarder: &Forwarder,
-) -> Result<bool, GroupError> {
+) -> Result<bool, RaftGroupError> {
     let members = partition.members()?;
     // First, because the leader copies its log to all learners, and the controller may have replaced a slow one.
     for node in members.learners.iter().filter(|node| !wanted.contains(*node)) {
@@ -652,7 +652,7 @@ mod tests {
         led.cluster.network.cut(led.this(), lagging);
         led.produce().await;
         let refused = within(led.replica.transfer_leadership(lagging)).await;
-        assert!(matches!(refused, Err(GroupError::Refused { .. })), "{refused:?}");
+        assert!(matches!(refused, Err(RaftGroupError::Refused { .. })), "{refused:?}");
         led.produce().await;
     }
 

@@ -9,7 +9,7 @@ use tokio::time::timeout;
 use varve_controller::{Command, Placement, TopicKind};
 use varve_env::Env;
 use varve_replica::{
-    Consistency, GroupSettings, GroupTiming, OpenReplicaError, Partition, PartitionSettings, Peers,
+    Consistency, OpenReplicaError, Partition, PartitionSettings, Peers, RaftSettings, RaftTiming,
 };
 use varve_storage::{LogId, OpenError, PartitionConfig, Storage};
 use varve_types::{NodeId, PartitionId, Term, TopicName};
@@ -36,7 +36,7 @@ pub(crate) struct ReplicaStore {
     pub(crate) env: Env,
     pub(crate) storage: Storage,
     pub(crate) peers: Peers,
-    pub(crate) timing: GroupTiming,
+    pub(crate) timing: RaftTiming,
     pub(crate) view: ClusterView,
     pub(crate) forwarder: Forwarder,
 }
@@ -52,7 +52,7 @@ pub(super) struct WantedReplica {
     pub(super) initial_voters: Vec<NodeId>,
     /// The last term in which the partition is known to have had a leader.
     pub(super) min_leader_term: Term,
-    /// Whether it has to become the only voter: see [`GroupSettings::sole_voter`]. The metadata clear this before they
+    /// Whether it has to become the only voter: see [`RaftSettings::sole_voter`]. The metadata clear this before they
     /// add replicas again, so this never removes a new voter.
     pub(super) sole_voter: bool,
     /// Set if the partition starts again without records on this node: see [`Placement::first_term`].
@@ -95,7 +95,7 @@ impl ReplicaStore {
                 PartitionSettings { log: shard_log_settings().log, ..PartitionSettings::default() }
             }
         };
-        let group = GroupSettings {
+        let group = RaftSettings {
             timing: self.timing,
             first_leader: initial_voters.first().copied(),
             voters: initial_voters.into_iter().collect(),

@@ -4,7 +4,7 @@
 //! command that was certainly not appended is retried for some seconds; one whose outcome is unknown is never proposed
 //! again. `docs/raft.md` describes the format of the snapshots.
 
-use super::group::Group;
+use super::group::RaftGroup;
 use super::messages::{PeerError, Request, Response};
 use super::state_machine::{CommandCheck, ErasedStateMachine, StateEncoder};
 use super::types::{LogEntry, OutcomeCallback, Types, from_raft};
@@ -41,7 +41,7 @@ const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a former leader waits for the outcome of its proposal.
 const OUTCOME_TIMEOUT: Duration = Duration::from_secs(1);
 
-impl Group {
+impl RaftGroup {
     /// Commits a command; if `term` is set, only while this node leads in it. Returns its entry's id once the command is
     /// applied on this node.
     ///

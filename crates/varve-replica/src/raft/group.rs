@@ -17,9 +17,9 @@ use super::workarounds::leadership::{LeaderContact, Leadership, MemberContacts, 
 use super::workarounds::rejoin::{RejoinState, finish_rejoin};
 use super::workarounds::slow_votes::ElectionPause;
 use crate::metrics::{ReplicaMetrics, StageTimer};
-use crate::settings::{GroupSettings, GroupTiming};
+use crate::settings::{RaftSettings, RaftTiming};
 use crate::status::CommitState;
-use crate::{GroupMembers, OpenReplicaError, Progress};
+use crate::{OpenReplicaError, Progress, RaftMembers};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use openraft::Raft;
@@ -45,7 +45,7 @@ const SAVE_TIMEOUT: Duration = Duration::from_secs(1);
 const SNAPSHOT_PAUSE: Duration = Duration::from_millis(100);
 
 /// One replica of a consensus group.
-pub(crate) struct Group {
+pub(crate) struct RaftGroup {
     id: PartitionId,
     peers: Peers,
     raft: Raft<Types, ReplicaStateMachine>,
@@ -66,7 +66,7 @@ pub(crate) struct Group {
     stopping: Arc<AtomicBool>,
     /// This node's wall clock. `peers` corrects its time by the clocks of the other nodes.
     clock: Arc<dyn WallClock>,
-    pub(super) timing: GroupTiming,
+    pub(super) timing: RaftTiming,
     /// `None` for a log of records.
     pub(super) command_check: Option<CommandCheck>,
     /// Limits the commands that this node has forwarded to the leader.
@@ -91,14 +91,14 @@ pub(crate) struct Group {
     stage_timer: StageTimer,
 }
 
-impl Group {
+impl RaftGroup {
     /// Starts a replica on an undamaged log. `commands` is the state machine of a command log.
     pub(crate) fn start<'a>(
         env: &'a Env,
         storage: &'a Storage,
         id: PartitionId,
         peers: &'a Peers,
-        settings: &'a GroupSettings,
+        settings: &'a RaftSettings,
         log: PartitionLog,
         commands: Option<Box<dyn ErasedStateMachine>>,
     ) -> BoxFuture<'a, Result<Arc<Self>, OpenReplicaError>> {
@@ -111,7 +111,7 @@ impl Group {
         storage: &Storage,
         id: PartitionId,
         peers: &Peers,
-        settings: &GroupSettings,
+        settings: &RaftSettings,
         log: PartitionLog,
         commands: Option<Box<dyn ErasedStateMachine>>,
     ) -> Result<Arc<Self>, OpenReplicaError> {
@@ -359,13 +359,13 @@ impl Group {
         self.if_recent(self.last_leadership().leader)
     }
 
-    /// High watermark, log start, term, and the leader as [`Group::leader`] returns it.
+    /// High watermark, log start, term, and the leader as [`RaftGroup::leader`] returns it.
     pub(crate) fn progress(&self) -> Progress {
         let progress = self.state.borrow().progress;
         Progress { leader: self.if_recent(progress.leader), ..progress }
     }
 
-    /// The earliest time at which [`Group::leader`] becomes `None`; `None` if this node leads.
+    /// The earliest time at which [`RaftGroup::leader`] becomes `None`; `None` if this node leads.
     pub(crate) fn leader_known_until(&self) -> Option<Instant> {
         let leader = self.leader().filter(|leader| *leader != self.node())?;
         let contact = self.leader_contact.get();
@@ -412,7 +412,7 @@ impl Group {
     }
 
     /// Whether this replica leads and has applied an entry of its term, and therefore all entries that were committed
-    /// before its election. Unlike [`Group::linearize`], this needs no answer from openraft, which is blocked while the
+    /// before its election. Unlike [`RaftGroup::linearize`], this needs no answer from openraft, which is blocked while the
     /// disk is full.
     pub(crate) fn has_applied_entry_as_leader(&self) -> bool {
         let applied = self.applied.borrow().last;
@@ -420,10 +420,10 @@ impl Group {
     }
 
     /// The members of the group.
-    pub(crate) fn members(&self) -> GroupMembers {
+    pub(crate) fn members(&self) -> RaftMembers {
         let metrics = self.raft_metrics.borrow_watched();
         let membership = metrics.membership_config.membership();
-        GroupMembers {
+        RaftMembers {
             voters: membership.voter_ids().map(NodeId::new).collect(),
             learners: membership.non_write_voter_ids().map(NodeId::new).collect(),
             changing: membership.get_joint_config().len() > 1,
@@ -499,7 +499,7 @@ impl Group {
     }
 }
 
-impl Drop for Group {
+impl Drop for RaftGroup {
     fn drop(&mut self) {
         self.peers.forget(self.id);
         self.stopping.store(true, Ordering::Relaxed);
@@ -510,9 +510,9 @@ impl Drop for Group {
     }
 }
 
-impl fmt::Debug for Group {
+impl fmt::Debug for RaftGroup {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Group").field("id", &self.id).finish_non_exhaustive()
+        f.debug_struct("RaftGroup").field("id", &self.id).finish_non_exhaustive()
     }
 }
 
@@ -531,7 +531,7 @@ fn consensus_error(error: impl fmt::Display) -> OpenReplicaError {
 }
 
 /// Does the work that the state machine requests, until the replica stops.
-async fn run_maintenance(group: Weak<Group>, requests: Arc<MaintenanceRequests>) {
+async fn run_maintenance(group: Weak<RaftGroup>, requests: Arc<MaintenanceRequests>) {
     let Some(mut leadership) = group.upgrade().map(|group| group.leadership()) else { return };
     loop {
         tokio::select! {
@@ -551,12 +551,12 @@ async fn run_maintenance(group: Weak<Group>, requests: Arc<MaintenanceRequests>)
 }
 
 /// The replica, unless it was dropped or has stopped.
-pub(crate) fn running(group: &Weak<Group>) -> Option<Arc<Group>> {
+pub(crate) fn running(group: &Weak<RaftGroup>) -> Option<Arc<RaftGroup>> {
     group.upgrade().filter(|group| !group.has_stopped())
 }
 
 /// Lets openraft build a snapshot. openraft then purges the log up to it.
-async fn build_snapshot(group: Arc<Group>, requests: &MaintenanceRequests) {
+async fn build_snapshot(group: Arc<RaftGroup>, requests: &MaintenanceRequests) {
     let begun_before = requests.snapshots_begun.load(Ordering::Relaxed);
     // A blocked openraft would only accumulate requests.
     if !group.is_blocked_by_disk() {

@@ -7,7 +7,7 @@ use super::unanswered::UnansweredBytes;
 use super::workarounds::commit_updates::delay_commit_updates;
 use super::workarounds::leadership::MemberContacts;
 use super::workarounds::slow_votes::VOTE_TIMEOUT;
-use crate::GroupTiming;
+use crate::RaftTiming;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::{BoxStream, FuturesOrdered};
@@ -48,7 +48,7 @@ const SLOWEST_LINK_BYTES_PER_MS: usize = 64;
 pub(crate) struct MemberClientFactory {
     pub(crate) peers: Peers,
     pub(crate) group: PartitionId,
-    pub(crate) timing: GroupTiming,
+    pub(crate) timing: RaftTiming,
     pub(crate) contacts: Arc<MemberContacts>,
     /// See [`MemberClient::trimmed_before`].
     pub(crate) trimmed_before: Arc<AtomicU64>,
@@ -60,7 +60,7 @@ pub(crate) struct MemberClient {
     peers: Peers,
     group: PartitionId,
     to: NodeId,
-    timing: GroupTiming,
+    timing: RaftTiming,
     contacts: Arc<MemberContacts>,
     /// Entries before this index are not sent any more. openraft sends a snapshot instead.
     trimmed_before: Arc<AtomicU64>,
@@ -387,7 +387,7 @@ mod tests {
         let factory = MemberClientFactory {
             peers: peers.clone(),
             group: PartitionId::new(group),
-            timing: GroupTiming::default(),
+            timing: RaftTiming::default(),
             contacts: Arc::new(MemberContacts::new(Duration::from_secs(1))),
             trimmed_before: Arc::default(),
         };

@@ -1,11 +1,11 @@
 //! The members of a group: changing them, transferring leadership, and the encoding of a membership in log entries.
 
 use super::commands::wait_durable;
-use super::group::Group;
+use super::group::RaftGroup;
 use super::messages::{PeerError, Request, Response};
 use super::types::{RaftMembership, RaftVote, Types, from_raft, to_raft};
 use super::workarounds::slow_votes::VOTE_TIMEOUT;
-use crate::{FollowerState, GroupError};
+use crate::{FollowerState, RaftGroupError};
 use bytes::{Buf, BufMut, Bytes};
 use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
@@ -40,7 +40,7 @@ const NOT_LOST: &str = "is not lost: it answers";
 const RETRY_TIME_MAX: Duration = Duration::from_secs(2);
 const CHANGE_RETRY_PAUSE: Duration = Duration::from_millis(10);
 
-impl Group {
+impl RaftGroup {
     /// The replication state of the other members. Empty unless this replica leads.
     pub(crate) fn followers(&self) -> BTreeMap<NodeId, FollowerState> {
         let Some(term) = self.leading() else { return BTreeMap::new() };
@@ -64,7 +64,7 @@ impl Group {
 
     /// Makes another voter the leader: `to`, or the reachable voter with the most entries. No entries are accepted until
     /// that voter has the whole log, so it must first show that it keeps up.
-    pub(crate) async fn transfer_leadership(&self, to: Option<NodeId>) -> Result<(), GroupError> {
+    pub(crate) async fn transfer_leadership(&self, to: Option<NodeId>) -> Result<(), RaftGroupError> {
         let term = self.require_leadership()?;
         if to == Some(self.node()) {
             return Ok(());
@@ -77,26 +77,26 @@ impl Group {
         let eligible = self.followers().into_iter().filter(is_eligible);
         let Some((to, _)) = eligible.min_by_key(|(_, state)| state.lag_entries) else {
             let reason = "the new leader must be a voter that responds".to_owned();
-            return Err(GroupError::Refused { reason });
+            return Err(RaftGroupError::Refused { reason });
         };
         // Not the end of the log: a majority has the committed entries, so even on slow disks one voter passes at once.
         let committed = self.state().borrow().next_index.prev();
         let Ok(matched) = tokio::time::timeout(TRANSFER_LAG_MAX, self.wait_matched(to, committed)).await
         else {
             let reason = format!("the replica on node {to} is too far behind: wait until it has caught up");
-            return Err(GroupError::Refused { reason });
+            return Err(RaftGroupError::Refused { reason });
         };
         matched?;
         if self.leading() != Some(term) {
             return Err(self.leadership_error());
         }
         self.idle_heartbeats().stop(term);
-        self.raft().trigger().transfer_leader(to.get()).await.map_err(|_| GroupError::Stopped)
+        self.raft().trigger().transfer_leader(to.get()).await.map_err(|_| RaftGroupError::Stopped)
     }
 
     /// Adds a learner, unless the node is a member, and waits until it has caught up: until it replicates within one
     /// election timeout all entries that were in the log when a round began (Ongaro's thesis, 4.2.1), and can vote.
-    pub(crate) async fn add_learner(&self, node: NodeId) -> Result<(), GroupError> {
+    pub(crate) async fn add_learner(&self, node: NodeId) -> Result<(), RaftGroupError> {
         let term = self.require_leadership()?;
         let members = self.members();
         let is_member = members.voters.contains(&node) || members.learners.contains(&node);
@@ -134,7 +134,7 @@ impl Group {
     /// Replaces the set of voters at once. New voters must be members with entries. Removed voters leave the group. If
     /// the new set is smaller, this first waits until a majority of it has caught up. The same call completes a joint
     /// change that a former leader has left half done.
-    pub(crate) async fn change_voters(&self, voters: &BTreeSet<NodeId>) -> Result<(), GroupError> {
+    pub(crate) async fn change_voters(&self, voters: &BTreeSet<NodeId>) -> Result<(), RaftGroupError> {
         let term = self.require_leadership()?;
         let (members, followers) = (self.members(), self.followers());
         if members.voters == *voters && !members.changing && members.committed {
@@ -142,7 +142,7 @@ impl Group {
         }
         let is_empty = |node: &NodeId| followers.get(node).is_none_or(|state| state.matched.is_none());
         if let Some(empty) = voters.difference(&members.voters).find(|node| is_empty(node)) {
-            return Err(GroupError::Refused {
+            return Err(RaftGroupError::Refused {
                 reason: format!("node {empty} has no entries of the log yet: add it as a learner first"),
             });
         }
@@ -159,7 +159,7 @@ impl Group {
 
     /// Returns once a majority of `voters` has nearly all entries. Until then, the group could commit nothing without
     /// the others.
-    async fn majority_caught_up(&self, voters: &BTreeSet<NodeId>) -> Result<(), GroupError> {
+    async fn majority_caught_up(&self, voters: &BTreeSet<NodeId>) -> Result<(), RaftGroupError> {
         loop {
             let (began, end) = (Instant::now(), self.log().last_log_id().map(|last| last.index));
             let matched = voters.iter().copied().map(|node| self.wait_matched(node, end));
@@ -175,7 +175,7 @@ impl Group {
     }
 
     /// Removes a learner.
-    pub(crate) async fn remove_learner(&self, node: NodeId) -> Result<(), GroupError> {
+    pub(crate) async fn remove_learner(&self, node: NodeId) -> Result<(), RaftGroupError> {
         let term = self.require_leadership()?;
         self.change(term, ChangeMembers::RemoveNodes(BTreeSet::from([node.get()]))).await
     }
@@ -279,16 +279,20 @@ impl Group {
         voters.any(|node| node == self.node().get()) && !self.rejoin.is_rejoining()
     }
 
-    fn require_leadership(&self) -> Result<Term, GroupError> {
+    fn require_leadership(&self) -> Result<Term, RaftGroupError> {
         if self.has_stopped() {
-            return Err(GroupError::Stopped);
+            return Err(RaftGroupError::Stopped);
         }
-        self.leading().ok_or_else(|| GroupError::NotLeader { leader: self.leader() })
+        self.leading().ok_or_else(|| RaftGroupError::NotLeader { leader: self.leader() })
     }
 
     /// Makes a membership change. It continues if this future is dropped, since a half completed joint change needs a
     /// majority of both configurations. Retries while a new leader has not committed an entry of its own term yet.
-    fn change(&self, term: Term, change: ChangeMembers<u64, ()>) -> BoxFuture<'_, Result<(), GroupError>> {
+    fn change(
+        &self,
+        term: Term,
+        change: ChangeMembers<u64, ()>,
+    ) -> BoxFuture<'_, Result<(), RaftGroupError>> {
         async move {
             let since = Instant::now();
             self.wake().await;
@@ -296,7 +300,7 @@ impl Group {
                 // A leader that has removed itself transfers its leadership after a moment. The next leader makes
                 // further changes.
                 if !self.is_voter() {
-                    return Err(GroupError::NotLeader { leader: None });
+                    return Err(RaftGroupError::NotLeader { leader: None });
                 }
                 let (raft, change) = (self.raft().clone(), change.clone());
                 let mut task = tokio::spawn(async move { raft.change_membership(change, false).await });
@@ -305,7 +309,7 @@ impl Group {
                     outcome = &mut task => outcome,
                     () = self.leadership_lost(term) => match tokio::time::timeout(OUTCOME_TIMEOUT, task).await {
                         Ok(outcome) => outcome,
-                        Err(_) => return Err(GroupError::Unknown),
+                        Err(_) => return Err(RaftGroupError::Unknown),
                     },
                 };
                 match outcome {
@@ -315,7 +319,7 @@ impl Group {
                         tokio::time::sleep(CHANGE_RETRY_PAUSE).await;
                     }
                     Ok(Err(error)) => return Err(change_error(error)),
-                    Err(_) => return Err(GroupError::Unknown),
+                    Err(_) => return Err(RaftGroupError::Unknown),
                 }
             }
         }
@@ -323,7 +327,7 @@ impl Group {
     }
 
     /// Returns once a member has acknowledged all entries up to `end`.
-    async fn wait_matched(&self, node: NodeId, end: Option<Index>) -> Result<(), GroupError> {
+    async fn wait_matched(&self, node: NodeId, end: Option<Index>) -> Result<(), RaftGroupError> {
         let mut metrics = self.raft().data_metrics();
         loop {
             let is_matched = self.node() == node
@@ -334,13 +338,17 @@ impl Group {
             if is_matched {
                 return Ok(());
             }
-            metrics.changed().await.map_err(|_| GroupError::Stopped)?;
+            metrics.changed().await.map_err(|_| RaftGroupError::Stopped)?;
         }
     }
 
     /// The error for an operation that the end of this replica's leadership has interrupted.
-    fn leadership_error(&self) -> GroupError {
-        if self.has_stopped() { GroupError::Stopped } else { GroupError::NotLeader { leader: self.leader() } }
+    fn leadership_error(&self) -> RaftGroupError {
+        if self.has_stopped() {
+            RaftGroupError::Stopped
+        } else {
+            RaftGroupError::NotLeader { leader: self.leader() }
+        }
     }
 }
 
@@ -366,14 +374,14 @@ fn is_retryable(error: &RaftError<Types, ClientWriteError<Types>>) -> bool {
     }
 }
 
-fn change_error(error: RaftError<Types, ClientWriteError<Types>>) -> GroupError {
+fn change_error(error: RaftError<Types, ClientWriteError<Types>>) -> RaftGroupError {
     match error {
         RaftError::APIError(ClientWriteError::ForwardToLeader(ForwardToLeader { leader_id, .. })) => {
-            GroupError::NotLeader { leader: leader_id.map(NodeId::new) }
+            RaftGroupError::NotLeader { leader: leader_id.map(NodeId::new) }
         }
-        RaftError::APIError(ClientWriteError::LogEntryDiscarded(_)) => GroupError::Unknown,
-        RaftError::APIError(error) => GroupError::Refused { reason: error.to_string() },
-        RaftError::Fatal(_) => GroupError::Stopped,
+        RaftError::APIError(ClientWriteError::LogEntryDiscarded(_)) => RaftGroupError::Unknown,
+        RaftError::APIError(error) => RaftGroupError::Refused { reason: error.to_string() },
+        RaftError::Fatal(_) => RaftGroupError::Stopped,
     }
 }
 

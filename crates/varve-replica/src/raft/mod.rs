@@ -40,7 +40,7 @@ mod wire;
 mod workarounds;
 
 pub(crate) use commands::{CommandApplier, CommandSnapshot, Responses};
-pub(crate) use group::Group;
+pub(crate) use group::RaftGroup;
 pub(crate) use proposer::Proposer;
 pub(crate) use state_machine::last_known_state;
 

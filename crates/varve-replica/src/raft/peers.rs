@@ -2,7 +2,7 @@
 
 use super::clocks::Clocks;
 use super::failure_detector::FailureDetector;
-use super::group::Group;
+use super::group::RaftGroup;
 use super::messages::{PeerError, PeerRequest, PeerResponse, Request, Response};
 use super::network::PeerNetwork;
 use super::unanswered::UnansweredBytes;
@@ -33,7 +33,7 @@ pub struct Peers(ErasedArc<Inner>);
 struct Inner {
     node: NodeId,
     network: Arc<dyn PeerNetwork>,
-    groups: RwLock<BTreeMap<PartitionId, Weak<Group>>>,
+    groups: RwLock<BTreeMap<PartitionId, Weak<RaftGroup>>>,
     heartbeat_timer: Arc<HeartbeatTimer>,
     heartbeats: HeartbeatSender,
     election_turns: Semaphore,
@@ -140,7 +140,7 @@ impl Peers {
     }
 
     /// This node's replica of a group.
-    pub(super) fn group(&self, id: PartitionId) -> Option<Arc<Group>> {
+    pub(super) fn group(&self, id: PartitionId) -> Option<Arc<RaftGroup>> {
         self.0.groups.read().unwrap_or_else(PoisonError::into_inner).get(&id)?.upgrade()
     }
 
@@ -191,7 +191,7 @@ impl Peers {
     }
 
     /// Registers a group for incoming requests and heartbeats.
-    pub(super) fn add(&self, group: &Arc<Group>) {
+    pub(super) fn add(&self, group: &Arc<RaftGroup>) {
         {
             let mut groups = self.0.groups.write().unwrap_or_else(PoisonError::into_inner);
             groups.insert(group.id(), Arc::downgrade(group));

@@ -5,7 +5,7 @@
 //! has changed, openraft rejects the entry. If the log ends at another offset, the entry is stored as a blank one, and
 //! the proposer checks the batch again.
 
-use super::group::Group;
+use super::group::RaftGroup;
 use super::types::{LogEntry, OutcomeCallback, Types};
 use crate::produce::{Original, Outcome, Proposal};
 use crate::settings::{IN_FLIGHT_BYTES_MAX, UNSYNCED_BYTES_MAX};
@@ -37,7 +37,7 @@ const CLOCK_LAG_MS_MAX: i64 = 60_000;
 
 /// Decides which batches enter the log of a partition while this replica leads.
 pub(crate) struct Proposer {
-    group: Arc<Group>,
+    group: Arc<RaftGroup>,
     producers_max: usize,
     in_flight: Arc<InFlightProposals>,
     /// The term in which this replica leads, at the last call of [`Proposer::check_leadership`].
@@ -57,7 +57,7 @@ pub(crate) struct Proposer {
 }
 
 impl Proposer {
-    pub(crate) fn new(group: Arc<Group>, producers_max: usize) -> Self {
+    pub(crate) fn new(group: Arc<RaftGroup>, producers_max: usize) -> Self {
         let in_flight = InFlightProposals::new(group.log().clone());
         let synced = group.synced.clone();
         Self {
@@ -539,7 +539,7 @@ mod tests {
     use varve_types::{BatchBuilder, Compression};
 
     /// A batch with one record, and the answer to its caller.
-    fn proposal(group: &Group) -> (Box<Proposal>, oneshot::Receiver<Outcome>) {
+    fn proposal(group: &RaftGroup) -> (Box<Proposal>, oneshot::Receiver<Outcome>) {
         let mut builder = BatchBuilder::new(Compression::None);
         builder.push(Timestamp::new(5), None, Some(b"value"), &[]).unwrap();
         let batch = builder.build().unwrap();

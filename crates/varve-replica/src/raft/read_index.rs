@@ -1,9 +1,9 @@
 //! Linearizable reads: a replica asks the leader for the read index, and waits until it has applied it.
 
-use super::group::Group;
+use super::group::RaftGroup;
 use super::messages::{Request, Response};
 use super::proposer::RETRY_PAUSE;
-use crate::GroupError;
+use crate::RaftGroupError;
 use crate::status::CommitState;
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -26,15 +26,15 @@ pub(super) struct ReadIndexRequests {
     /// Number of requests that have begun.
     begun: AtomicU64,
     /// The number of the last answered request, and its answer. Locked while a request is in progress.
-    last: Mutex<Option<(u64, Result<Index, GroupError>)>>,
+    last: Mutex<Option<(u64, Result<Index, RaftGroupError>)>>,
 }
 
 impl ReadIndexRequests {
     /// Sends a request, unless another read sends one after this call: both reads then share its answer.
     async fn send_or_share(
         &self,
-        request: impl Future<Output = Result<Index, GroupError>>,
-    ) -> Result<Index, GroupError> {
+        request: impl Future<Output = Result<Index, RaftGroupError>>,
+    ) -> Result<Index, RaftGroupError> {
         let begun_before = self.begun.load(Ordering::SeqCst);
         let mut last = self.last.lock().await;
         // Another read may have sent a request while this one waited for the lock.
@@ -50,28 +50,28 @@ impl ReadIndexRequests {
     }
 }
 
-impl Group {
+impl RaftGroup {
     /// Returns once this replica has applied all entries that were committed before this call.
     ///
     /// # Errors
     /// If no leader is known, or it does not respond.
-    pub(crate) fn linearize(&self) -> BoxFuture<'_, Result<(), GroupError>> {
+    pub(crate) fn linearize(&self) -> BoxFuture<'_, Result<(), RaftGroupError>> {
         async move { wait_for_read_index(self.state().subscribe(), || self.read_index()).await }.boxed()
     }
 
     /// The read index: a read that begins now must wait until all entries below it are applied. Retries during an
     /// election.
-    async fn read_index(&self) -> Result<Index, GroupError> {
+    async fn read_index(&self) -> Result<Index, RaftGroupError> {
         let since = Instant::now();
         loop {
             if self.has_stopped() {
-                return Err(GroupError::Stopped);
+                return Err(RaftGroupError::Stopped);
             }
             if let Some(index) = self.own_read_index().await {
                 return Ok(index);
             }
             match self.read_index_requests.send_or_share(self.request_read_index()).await {
-                Err(GroupError::NotLeader { .. }) if since.elapsed() < READ_INDEX_TIMEOUT => {
+                Err(RaftGroupError::NotLeader { .. }) if since.elapsed() < READ_INDEX_TIMEOUT => {
                     tokio::time::sleep(RETRY_PAUSE).await;
                 }
                 answer => return answer,
@@ -92,13 +92,13 @@ impl Group {
     }
 
     /// Requests the read index from the leader.
-    async fn request_read_index(&self) -> Result<Index, GroupError> {
+    async fn request_read_index(&self) -> Result<Index, RaftGroupError> {
         let leader = self.leader().filter(|leader| *leader != self.node());
-        let leader = leader.ok_or(GroupError::NotLeader { leader: None })?;
+        let leader = leader.ok_or(RaftGroupError::NotLeader { leader: None })?;
         let answer = self.call(leader, Request::ReadIndex);
         match tokio::time::timeout(READ_INDEX_TIMEOUT, answer).await {
             Ok(Ok(Response::ReadIndex(Some(index)))) => Ok(index),
-            _ => Err(GroupError::NotLeader { leader: Some(leader) }),
+            _ => Err(RaftGroupError::NotLeader { leader: Some(leader) }),
         }
     }
 }
@@ -107,9 +107,9 @@ impl Group {
 async fn wait_for_read_index<F>(
     mut applied: watch::Receiver<CommitState>,
     request: impl Fn() -> F,
-) -> Result<(), GroupError>
+) -> Result<(), RaftGroupError>
 where
-    F: Future<Output = Result<Index, GroupError>>,
+    F: Future<Output = Result<Index, RaftGroupError>>,
 {
     let mut index = request().await?;
     loop {
@@ -119,7 +119,7 @@ where
         };
         match tokio::time::timeout(READ_INDEX_AGE_MAX, is_applied).await {
             Ok(true) => return Ok(()),
-            Ok(false) => return Err(GroupError::Stopped),
+            Ok(false) => return Err(RaftGroupError::Stopped),
             // A new leader's read index includes its first entry. If it fails before it commits that entry, the log may
             // never reach the index. Each index that was requested since the read began is sufficient.
             Err(_) => index = index.min(request().await?),

@@ -1,7 +1,7 @@
 //! Answers the requests of the other members of a group.
 
 use super::commands::CommandSnapshot;
-use super::group::Group;
+use super::group::RaftGroup;
 use super::messages::{AppendAnswer, PeerError, Request, Response};
 use super::types::{RaftVote, Types, from_raft, to_raft};
 use super::workarounds::heartbeat_cache::{CacheLookup, NewHeartbeat};
@@ -16,7 +16,7 @@ use std::fmt;
 use varve_storage::{EndState, LogId};
 use varve_types::{NodeId, Term};
 
-impl Group {
+impl RaftGroup {
     /// Handles a request from another member.
     pub(crate) async fn handle_request(&self, request: Request) -> Result<Response, PeerError> {
         let rejected = |error: &dyn fmt::Display| PeerError::Rejected {

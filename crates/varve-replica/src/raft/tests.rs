@@ -5,13 +5,13 @@
 //! its first entry, and that call `leader_bounded_stream`, which openraft does not use. `tests/it/group.rs` covers the
 //! same guarantees.
 
-use super::group::Group;
+use super::group::RaftGroup;
 use super::log_store::LogStore;
 use super::state_machine::{ErasedStateMachine, ReplicaStateMachine};
 use super::types::Types;
 use crate::metrics::{ReplicaMetrics, StageTimer};
 use crate::status::CommitState;
-use crate::{GroupSettings, GroupTiming, MemoryNetwork, Peers};
+use crate::{MemoryNetwork, Peers, RaftSettings, RaftTiming};
 use openraft::StorageError;
 use openraft::testing::log::{StoreBuilder, Suite};
 use std::collections::{BTreeMap, BTreeSet};
@@ -42,7 +42,9 @@ fn create_log_in(env: &Env) -> (Storage, PartitionLog) {
 }
 
 /// Starts a replica on its own node. `commands` is the state machine of a command log.
-pub(super) async fn start_replica(commands: Option<Box<dyn ErasedStateMachine>>) -> (Storage, Arc<Group>) {
+pub(super) async fn start_replica(
+    commands: Option<Box<dyn ErasedStateMachine>>,
+) -> (Storage, Arc<RaftGroup>) {
     let (env, storage, log) = create_log(&FaultyDisk::new(1));
     let group = start_replica_on(&env, &storage, log, commands).await;
     (storage, group)
@@ -54,19 +56,19 @@ pub(super) async fn start_replica_on(
     storage: &Storage,
     log: PartitionLog,
     commands: Option<Box<dyn ErasedStateMachine>>,
-) -> Arc<Group> {
+) -> Arc<RaftGroup> {
     let (node, network) = (NodeId::new(1), MemoryNetwork::new(Arc::new(SeededEntropy::new(1))));
     let peers = Peers::new(node, network.of(node), Arc::clone(&env.clock));
-    let settings = GroupSettings::default();
-    Group::start(env, storage, ID, &peers, &settings, log, commands).await.unwrap()
+    let settings = RaftSettings::default();
+    RaftGroup::start(env, storage, ID, &peers, &settings, log, commands).await.unwrap()
 }
 
 /// Starts one replica of a group on each of three nodes. They use no threads, because a test with paused time would not
 /// wait for them: the time advances whenever all tasks wait.
 async fn start_replicas(
     network: &MemoryNetwork,
-    timing: GroupTiming,
-) -> BTreeMap<NodeId, (Storage, Arc<Group>)> {
+    timing: RaftTiming,
+) -> BTreeMap<NodeId, (Storage, Arc<RaftGroup>)> {
     let voters: BTreeSet<_> = [1, 2, 3].map(NodeId::new).into();
     let mut replicas = BTreeMap::new();
     for node in voters.clone() {
@@ -75,13 +77,13 @@ async fn start_replicas(
         let (storage, log) = create_log_in(&env);
         let peers = Peers::new(node, network.of(node), Arc::clone(&env.clock));
         network.connect(&peers);
-        let settings = GroupSettings {
+        let settings = RaftSettings {
             timing,
             voters: voters.clone(),
             first_leader: voters.first().copied(),
-            ..GroupSettings::default()
+            ..RaftSettings::default()
         };
-        let group = Group::start(&env, &storage, ID, &peers, &settings, log, None).await.unwrap();
+        let group = RaftGroup::start(&env, &storage, ID, &peers, &settings, log, None).await.unwrap();
         replicas.insert(node, (storage, group));
     }
     replicas
@@ -90,28 +92,28 @@ async fn start_replicas(
 /// A group of three replicas that has become idle, and its leader.
 pub(super) struct IdleGroup {
     pub(super) network: MemoryNetwork,
-    pub(super) replicas: BTreeMap<NodeId, (Storage, Arc<Group>)>,
+    pub(super) replicas: BTreeMap<NodeId, (Storage, Arc<RaftGroup>)>,
     pub(super) leader: NodeId,
 }
 
 impl IdleGroup {
     pub(super) async fn start() -> Self {
         let network = MemoryNetwork::new(Arc::new(SeededEntropy::new(1)));
-        let replicas = start_replicas(&network, GroupTiming::default()).await;
+        let replicas = start_replicas(&network, RaftTiming::default()).await;
         let leader = until("the group is idle", || {
             let is_idle =
-                |group: &Group| group.leading().is_some() && group.idle_heartbeats().openraft_sleeps();
+                |group: &RaftGroup| group.leading().is_some() && group.idle_heartbeats().openraft_sleeps();
             replicas.iter().find(|(_, (_, group))| is_idle(group)).map(|(node, _)| *node)
         });
         let leader = leader.await;
         Self { network, replicas, leader }
     }
 
-    pub(super) fn leader(&self) -> &Arc<Group> {
+    pub(super) fn leader(&self) -> &Arc<RaftGroup> {
         &self.replicas[&self.leader].1
     }
 
-    pub(super) fn followers(&self) -> impl Iterator<Item = &Arc<Group>> {
+    pub(super) fn followers(&self) -> impl Iterator<Item = &Arc<RaftGroup>> {
         self.replicas.values().map(|(_, group)| group).filter(|group| group.node() != self.leader)
     }
 }

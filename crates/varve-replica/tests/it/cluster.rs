@@ -14,15 +14,15 @@ use varve_env::disk::{CrashMode, FaultyDisk};
 use varve_env::{Blocking, Env, ManualClock, SeededEntropy, Spawn, TaskSpawn, WallClock, WorkerHandle};
 use varve_net::PeerLane;
 use varve_replica::{
-    GroupSettings, GroupTiming, MemoryNetwork, Partition, PartitionSettings, PeerError, PeerNetwork,
-    PeerRequest, PeerResponse, Peers, ProduceError, Produced,
+    MemoryNetwork, Partition, PartitionSettings, PeerError, PeerNetwork, PeerRequest, PeerResponse, Peers,
+    ProduceError, Produced, RaftSettings, RaftTiming,
 };
 use varve_storage::{PartitionConfig, Retention, Storage, StorageConfig};
 use varve_types::{Batch, NodeId, Offset, PartitionId};
 
 pub(crate) const GROUP: PartitionId = PartitionId::new(7);
 
-const TIMING: GroupTiming = GroupTiming { heartbeat_ms: 50, election_ms: 300 };
+const TIMING: RaftTiming = RaftTiming { heartbeat_ms: 50, election_ms: 300 };
 /// Interval at which a condition is checked that cannot be awaited.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -109,7 +109,7 @@ pub(crate) struct Cluster {
     first_leader: Option<NodeId>,
     /// The node that becomes the only voter when it starts.
     pub(crate) sole_voter: Option<NodeId>,
-    timing: GroupTiming,
+    timing: RaftTiming,
     settings: PartitionSettings,
     slow_writers: Option<SlowWriters>,
     /// Nodes that get append requests only with a permit.
@@ -221,12 +221,12 @@ impl Cluster {
         }
         let peers = Peers::new(node, network, Arc::clone(&clock) as _);
         self.network.connect(&peers);
-        let group = GroupSettings {
+        let group = RaftSettings {
             timing: self.timing,
             voters: self.initial_voters.clone(),
             first_leader: self.first_leader,
             sole_voter: self.sole_voter == Some(node),
-            ..GroupSettings::default()
+            ..RaftSettings::default()
         };
         let partition = Partition::join(&env, &storage, GROUP, &peers, self.settings.clone(), &group);
         let partition = within(partition).await.unwrap();

@@ -9,7 +9,8 @@ use std::sync::Arc;
 use varve_env::disk::{CrashMode, FaultyDisk};
 use varve_env::{Env, SeededEntropy};
 use varve_replica::{
-    COMMAND_BYTES_MAX, CommandLog, GroupError, GroupSettings, GroupTiming, MemoryNetwork, Peers, ProduceError,
+    COMMAND_BYTES_MAX, CommandLog, MemoryNetwork, Peers, ProduceError, RaftGroupError, RaftSettings,
+    RaftTiming,
 };
 use varve_storage::{Storage, StorageConfig};
 use varve_types::{NodeId, PartitionId};
@@ -44,8 +45,8 @@ impl Nodes {
         let storage = Storage::open(&env, Path::new("/data"), StorageConfig::default()).unwrap();
         let peers = Peers::new(node, self.network.of(node), Arc::clone(&env.clock));
         self.network.connect(&peers);
-        let timing = GroupTiming { heartbeat_ms: 50, election_ms: 300 };
-        let group = GroupSettings { timing, voters: self.voters.clone(), ..GroupSettings::default() };
+        let timing = RaftTiming { heartbeat_ms: 50, election_ms: 300 };
+        let group = RaftSettings { timing, voters: self.voters.clone(), ..RaftSettings::default() };
         let log = within(CommandLog::join(&env, &storage, ID, &peers, &group, Sum::default())).await.unwrap();
         drop(self.nodes.insert(node, Node { disk, log, _storage: storage }));
     }
@@ -229,7 +230,7 @@ async fn a_stopped_log_is_never_ready() {
     let nodes = Nodes::new(3).await;
     let node = &nodes.nodes[&NodeId::new(1)];
     within(node.log.stop()).await;
-    assert!(matches!(within(node.log.ready()).await, Err(GroupError::Stopped)));
+    assert!(matches!(within(node.log.ready()).await, Err(RaftGroupError::Stopped)));
     let proposed = within(node.log.propose(2)).await;
     assert!(matches!(proposed, Err(ProduceError::ShuttingDown)), "{proposed:?}");
 }

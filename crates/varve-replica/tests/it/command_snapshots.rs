@@ -13,8 +13,8 @@ use tokio::sync::Semaphore;
 use varve_env::disk::{CrashMode, FaultyDisk, Op, OpKind};
 use varve_env::{Env, SeededEntropy};
 use varve_replica::{
-    CommandLog, CommandLogSettings, GroupSettings, GroupTiming, MemoryNetwork, OpenReplicaError, PeerNetwork,
-    Peers, StateMachine,
+    CommandLog, CommandLogSettings, MemoryNetwork, OpenReplicaError, PeerNetwork, Peers, RaftSettings,
+    RaftTiming, StateMachine,
 };
 use varve_storage::{PartitionConfig, Storage, StorageConfig};
 use varve_types::{NodeId, PartitionId, Timestamp};
@@ -76,8 +76,8 @@ async fn try_start_with<S: StateMachine + Default>(
     let storage = Storage::open(&env, Path::new("/data"), StorageConfig::default())?;
     let peers = Peers::new(node, link, Arc::clone(&env.clock));
     network.connect(&peers);
-    let timing = GroupTiming { heartbeat_ms: 50, election_ms: 300 };
-    let group = GroupSettings { timing, voters: BTreeSet::from([FIRST]), ..GroupSettings::default() };
+    let timing = RaftTiming { heartbeat_ms: 50, election_ms: 300 };
+    let group = RaftSettings { timing, voters: BTreeSet::from([FIRST]), ..RaftSettings::default() };
     let joined = CommandLog::join_with(&env, &storage, ID, &peers, &group, S::default(), settings());
     Ok(Node { disk, log: within(joined).await?, storage })
 }

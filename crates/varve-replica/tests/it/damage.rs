@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 use varve_env::disk::{CrashMode, Disk, OpKind};
 use varve_replica::{
-    Consistency, GroupError, OpenReplicaError, PartitionSettings, ProduceError, ReadError, Start,
+    Consistency, OpenReplicaError, PartitionSettings, ProduceError, RaftGroupError, ReadError, Start,
 };
 use varve_storage::PartitionConfig;
 use varve_types::{NodeId, Offset};
@@ -74,7 +74,7 @@ async fn missing_records_that_were_applied_are_damage() {
     for _ in 0..2 {
         let partition = fixture.partition().await;
         assert!(partition.status().damage.is_some());
-        assert!(matches!(partition.members(), Err(GroupError::Damaged)));
+        assert!(matches!(partition.members(), Err(RaftGroupError::Damaged)));
         let found = within(partition.read(Offset::new(0), None, 1 << 20)).await.unwrap();
         assert_eq!(found.batches.len(), 2, "the records before the damage are served");
         let refused = within(partition.read(Offset::new(2), None, 1 << 20)).await.unwrap_err();
@@ -176,7 +176,7 @@ async fn a_damaged_replica_is_recreated_with_its_id() {
     cluster.start(damaged, disk).await;
     let partition = cluster.partition(damaged).clone();
     assert!(partition.status().damage.is_some());
-    assert!(matches!(partition.members(), Err(GroupError::Damaged)));
+    assert!(matches!(partition.members(), Err(RaftGroupError::Damaged)));
 
     let rest: BTreeSet<NodeId> = cluster.nodes.keys().copied().filter(|node| *node != damaged).collect();
     let among: Vec<NodeId> = rest.iter().copied().collect();

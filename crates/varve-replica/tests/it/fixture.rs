@@ -7,8 +7,8 @@ use std::time::Duration;
 use varve_env::disk::{CrashMode, FaultyDisk};
 use varve_env::{Blocking, Env, ManualClock, SeededEntropy, TaskSpawn};
 use varve_replica::{
-    Acks, GroupSettings, GroupTiming, MemoryNetwork, OpenReplicaError, Partition, PartitionSettings, Peers,
-    Produce, ProduceError, Produced,
+    Acks, MemoryNetwork, OpenReplicaError, Partition, PartitionSettings, Peers, Produce, ProduceError,
+    Produced, RaftSettings, RaftTiming,
 };
 use varve_storage::{Storage, StorageConfig};
 use varve_types::{
@@ -75,12 +75,12 @@ impl Fixture {
     }
 
     /// The settings of a group without other members.
-    pub(crate) fn sole_member(&self) -> (Peers, GroupSettings) {
+    pub(crate) fn sole_member(&self) -> (Peers, RaftSettings) {
         let network = MemoryNetwork::new(Arc::new(SeededEntropy::new(3)));
         let peers = Peers::new(NODE, network.of(NODE), Arc::clone(&self.env.clock));
         network.connect(&peers);
-        let timing = GroupTiming { heartbeat_ms: 50, election_ms: 300 };
-        (peers, GroupSettings { timing, voters: BTreeSet::from([NODE]), ..GroupSettings::default() })
+        let timing = RaftTiming { heartbeat_ms: 50, election_ms: 300 };
+        (peers, RaftSettings { timing, voters: BTreeSet::from([NODE]), ..RaftSettings::default() })
     }
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use varve_env::disk::{FaultyDisk, OpKind};
 use varve_replica::{
-    Acks, Consistency, GroupError, PeerError, PeerRequest, PeerResponse, Produce, ProduceError, ReadError,
+    Acks, Consistency, PeerError, PeerRequest, PeerResponse, Produce, ProduceError, RaftGroupError, ReadError,
 };
 use varve_types::{NodeId, Offset};
 
@@ -626,7 +626,7 @@ async fn a_leader_that_has_removed_itself_makes_no_further_changes() {
     within(partition.change_voters(&rest)).await.unwrap();
     for _ in 0..100 {
         let refused = within(partition.remove_learner(NodeId::new(9))).await.unwrap_err();
-        assert!(matches!(refused, GroupError::NotLeader { .. }), "{refused}");
+        assert!(matches!(refused, RaftGroupError::NotLeader { .. }), "{refused}");
     }
 }
 
@@ -682,7 +682,7 @@ async fn an_unreachable_learner_blocks_only_its_own_addition() {
     assert_eq!(last, 3, "the learner is added once: initial members, blank entry, batch, learner");
     let both = BTreeSet::from([leader, learner]);
     let refused = within(partition.change_voters(&both)).await;
-    assert!(matches!(refused, Err(GroupError::Refused { .. })), "{refused:?}");
+    assert!(matches!(refused, Err(RaftGroupError::Refused { .. })), "{refused:?}");
     assert!(partition.followers().unwrap()[&learner].silent_for.is_none());
     cluster.append(batch(&["1"])).await;
     cluster.start(learner, FaultyDisk::new(2)).await;
@@ -704,7 +704,7 @@ async fn leadership_is_only_transferred_to_an_up_to_date_voter() {
     cluster.start(learner, FaultyDisk::new(4)).await;
     within(partition.add_learner(learner)).await.unwrap();
     let refused = within(partition.transfer_leadership(learner)).await;
-    assert!(matches!(refused, Err(GroupError::Refused { .. })), "{refused:?}");
+    assert!(matches!(refused, Err(RaftGroupError::Refused { .. })), "{refused:?}");
     within(partition.transfer_leadership(old)).await.unwrap();
     cluster.cut_power(down).await;
     until("the stopped node is silent for long enough", || {
@@ -713,12 +713,12 @@ async fn leadership_is_only_transferred_to_an_up_to_date_voter() {
     })
     .await;
     let refused = within(partition.transfer_leadership(down)).await;
-    assert!(matches!(refused, Err(GroupError::Refused { .. })), "{refused:?}");
+    assert!(matches!(refused, Err(RaftGroupError::Refused { .. })), "{refused:?}");
     within(partition.transfer_leadership(None)).await.unwrap();
     until("the other node leads", || (cluster.partition(fit).progress().leader == Some(fit)).then_some(()))
         .await;
     let refused = within(partition.transfer_leadership(None)).await;
-    assert!(matches!(refused, Err(GroupError::NotLeader { .. })), "{refused:?}");
+    assert!(matches!(refused, Err(RaftGroupError::NotLeader { .. })), "{refused:?}");
 }
 
 #[tokio::test]

@@ -11,8 +11,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use varve_env::disk::FaultyDisk;
 use varve_env::{Env, SeededEntropy};
 use varve_replica::{
-    GroupSettings, GroupTiming, MemoryNetwork, Partition, PartitionSettings, PeerError, PeerNetwork,
-    PeerRequest, PeerResponse, Peers,
+    MemoryNetwork, Partition, PartitionSettings, PeerError, PeerNetwork, PeerRequest, PeerResponse, Peers,
+    RaftSettings, RaftTiming,
 };
 use varve_storage::{Storage, StorageConfig};
 use varve_types::{NodeId, PartitionId};
@@ -74,7 +74,7 @@ struct Nodes {
 }
 
 impl Nodes {
-    async fn start(count: u64, timing: GroupTiming) -> Self {
+    async fn start(count: u64, timing: RaftTiming) -> Self {
         let network = MemoryNetwork::new(Arc::new(SeededEntropy::new(7)));
         let mut nodes = Self { count, network, counts: Arc::default(), nodes: BTreeMap::new() };
         for node in NODES {
@@ -85,7 +85,7 @@ impl Nodes {
             for node in nodes.nodes.values_mut() {
                 let voters = BTreeSet::from(NODES);
                 let first_leader = Some(preferred(id));
-                let group = GroupSettings { timing, voters, first_leader, ..GroupSettings::default() };
+                let group = RaftSettings { timing, voters, first_leader, ..RaftSettings::default() };
                 let (env, storage, peers) = (&node.env, &node.storage, &node.peers);
                 let settings = PartitionSettings::default();
                 let joined = within(Partition::join(env, storage, id, peers, settings, &group)).await;
@@ -141,7 +141,7 @@ fn preferred(id: PartitionId) -> NodeId {
 #[tokio::test]
 async fn heartbeats_of_many_groups_share_frames() {
     // The election timeout is long, so heartbeats alone must keep the first leader.
-    let nodes = Nodes::start(GROUPS, GroupTiming { heartbeat_ms: 500, election_ms: 30_000 }).await;
+    let nodes = Nodes::start(GROUPS, RaftTiming { heartbeat_ms: 500, election_ms: 30_000 }).await;
     nodes.led().await;
     for id in nodes.groups() {
         assert_eq!(nodes.leader(id), Some(preferred(id)), "{id}");
@@ -162,7 +162,7 @@ async fn heartbeats_of_many_groups_share_frames() {
 
 #[tokio::test]
 async fn groups_of_a_failed_node_elect_new_leaders() {
-    let mut nodes = Nodes::start(GROUPS_FEW, GroupTiming { heartbeat_ms: 100, election_ms: 1_000 }).await;
+    let mut nodes = Nodes::start(GROUPS_FEW, RaftTiming { heartbeat_ms: 100, election_ms: 1_000 }).await;
     nodes.led().await;
     nodes.append_to_all().await;
     let dead = NODES[0];

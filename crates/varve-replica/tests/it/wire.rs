@@ -14,8 +14,8 @@ use varve_env::net::{Listener, Network, TcpNetwork};
 use varve_env::{Env, ManualClock};
 use varve_net::{OpenGate, PeerClient, PeerIdentity, PeerLane, serve_peer};
 use varve_replica::{
-    CommandLog, CommandLogSettings, Consistency, GroupSettings, GroupTiming, Partition, PartitionSettings,
-    PeerError, PeerResponse, Peers, ProduceError, WireNetwork,
+    CommandLog, CommandLogSettings, Consistency, Partition, PartitionSettings, PeerError, PeerResponse,
+    Peers, ProduceError, RaftSettings, RaftTiming, WireNetwork,
 };
 use varve_storage::{PartitionConfig, Retention, Storage, StorageConfig};
 use varve_types::{NodeId, Offset, PartitionId};
@@ -69,10 +69,10 @@ impl Host {
         self.serving = tokio::spawn(serve(listener, identity(self.number), self.peers.clone()));
     }
 
-    fn group(&self, voters: &[u64]) -> GroupSettings {
-        let timing = GroupTiming { heartbeat_ms: 50, election_ms: 300 };
+    fn group(&self, voters: &[u64]) -> RaftSettings {
+        let timing = RaftTiming { heartbeat_ms: 50, election_ms: 300 };
         let voters = voters.iter().copied().map(NodeId::new).collect();
-        GroupSettings { timing, voters, ..GroupSettings::default() }
+        RaftSettings { timing, voters, ..RaftSettings::default() }
     }
 
     async fn partition(&self, voters: &[u64]) -> Partition {

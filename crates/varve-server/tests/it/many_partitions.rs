@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use varve_api::v1;
-use varve_replica::GroupTiming;
+use varve_replica::RaftTiming;
 use varve_server::NodeConfig;
 
 use crate::support::{TOPIC, values};
@@ -35,7 +35,7 @@ async fn write_to_each(cluster: &TestCluster) {
 async fn many_partitions_get_new_leaders_when_a_node_dies() {
     // Debug builds of openraft are slow. Longer timeouts prevent needless elections.
     let slow = |config: &mut NodeConfig| {
-        config.timing = GroupTiming { heartbeat_ms: 1_000, election_ms: 2_500 };
+        config.timing = RaftTiming { heartbeat_ms: 1_000, election_ms: 2_500 };
     };
     let mut cluster = TestCluster::start_with(3, slow).await;
     let request = v1::CreateTopicRequest {

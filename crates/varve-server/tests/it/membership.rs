@@ -8,7 +8,7 @@ use varve_api::status::from_status;
 use varve_api::v1;
 use varve_env::disk::FaultyDisk;
 use varve_gossip::{MemberStatus, Membership, Tags};
-use varve_replica::GroupTiming;
+use varve_replica::RaftTiming;
 use varve_types::Reason;
 
 use varve_server::{Node, NodeConfig};
@@ -291,7 +291,7 @@ async fn topic_gets_more_replicas_and_then_fewer() {
 async fn only_replica_moves_without_an_election_timeout() {
     // An election timeout would take longer than the test may.
     let patient = |config: &mut NodeConfig| {
-        config.timing = GroupTiming { heartbeat_ms: 200, election_ms: 600_000 };
+        config.timing = RaftTiming { heartbeat_ms: 200, election_ms: 600_000 };
     };
     let cluster = TestCluster::start_with(3, patient).await;
     cluster.create_topic(v1::CreateTopicRequest { replication_factor: 1, ..topic(TOPIC, 3) }).await;

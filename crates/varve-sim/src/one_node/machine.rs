@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 use varve_env::disk::{CrashMode, Disk, FaultyDisk};
 use varve_env::{Blocking, Env, ManualClock, SeededEntropy, TaskSpawn};
-use varve_replica::{GroupSettings, MemoryNetwork, OpenReplicaError, Partition, PartitionSettings, Peers};
+use varve_replica::{MemoryNetwork, OpenReplicaError, Partition, PartitionSettings, Peers, RaftSettings};
 use varve_storage::{PartitionConfig, Storage, StorageConfig};
 use varve_types::{NodeId, PartitionId};
 
@@ -65,7 +65,7 @@ impl Machine {
         let network = MemoryNetwork::new(Arc::clone(&env.entropy));
         let peers = Peers::new(NODE, network.of(NODE), Arc::clone(&env.clock));
         network.connect(&peers);
-        let group = GroupSettings { voters: BTreeSet::from([NODE]), ..GroupSettings::default() };
+        let group = RaftSettings { voters: BTreeSet::from([NODE]), ..RaftSettings::default() };
         let partition =
             Partition::join(&env, &storage, PartitionId::new(1), &peers, settings, &group).await?;
         // Fails if the power was cut before the node knew its committed entries.

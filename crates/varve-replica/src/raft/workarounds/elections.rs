@@ -1,12 +1,12 @@
 //! Starts elections, and limits how many of them a node runs at a time.
 //!
 //! openraft's election timer does not see most heartbeats, continues while the node is paused, and would start the
-//! elections of thousands of groups at once. Therefore the heartbeat timer calls [`Group::elect_if_due`], which uses the
+//! elections of thousands of groups at once. Therefore the heartbeat timer calls [`RaftGroup::elect_if_due`], which uses the
 //! run time of the [failure detector](crate::raft::failure_detector). The election itself is openraft's.
 
 use super::leadership::Leadership;
 use crate::raft::failure_detector::RunTime;
-use crate::raft::group::{Group, running};
+use crate::raft::group::{RaftGroup, running};
 use futures::FutureExt;
 use openraft::async_runtime::watch::WatchReceiver;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -56,7 +56,7 @@ enum ElectionRole {
     LeftToOpenraft,
 }
 
-impl Group {
+impl RaftGroup {
     /// Starts an election if one is due. Returns the time until that must be checked again.
     pub(super) fn elect_if_due(self: &Arc<Self>) -> Option<Duration> {
         let mut timer = self.lock_election_timer();
@@ -150,7 +150,7 @@ impl Group {
 
 /// Waits for the turn of a group, and starts one election. The turn ends with a new leader, or when no node that is
 /// running has to answer any more. So a group without a majority does not delay the others.
-async fn campaign(group: &Weak<Group>) -> Option<()> {
+async fn campaign(group: &Weak<RaftGroup>) -> Option<()> {
     let (peers, id) = running(group).map(|group| (group.peers().clone(), group.id()))?;
     let turns = if peers.failure_detector().is_overloaded() { TURNS_WHEN_OVERLOADED } else { 1 };
     let _turn = match id {
@@ -198,7 +198,7 @@ mod tests {
     async fn an_election_waits_for_its_turn() {
         let group = IdleGroup::start().await;
         let all_turns =
-            |follower: &'_ Arc<Group>| follower.peers().election_turns().forget_permits(ELECTIONS_MAX);
+            |follower: &'_ Arc<RaftGroup>| follower.peers().election_turns().forget_permits(ELECTIONS_MAX);
         assert!(group.followers().map(all_turns).eq([ELECTIONS_MAX; 2]));
         group.network.isolate(group.leader);
         sleep(Duration::from_secs(10)).await;

@@ -4,9 +4,9 @@
 //! election timeout before each further attempt. The designated first leader therefore initializes the group and
 //! campaigns; the others only do so if it fails.
 
-use crate::raft::group::{Group, running};
+use crate::raft::group::{RaftGroup, running};
 use crate::raft::types::Types;
-use crate::settings::GroupSettings;
+use crate::settings::RaftSettings;
 use openraft::errors::{InitializeError, RaftError};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
@@ -21,11 +21,11 @@ const CAMPAIGN_PAUSE: Duration = Duration::from_millis(20);
 
 type InitializeResult = Result<(), RaftError<Types, InitializeError<Types>>>;
 
-impl Group {
+impl RaftGroup {
     /// Initializes the group if it is new, and lets its designated first leader campaign.
     pub(crate) async fn start_first_election(
         self: &Arc<Self>,
-        settings: &GroupSettings,
+        settings: &RaftSettings,
         is_new: bool,
     ) -> InitializeResult {
         let first_leader = settings.first_leader.filter(|_| is_new);
@@ -57,7 +57,7 @@ impl Group {
 
 /// Starts elections in a new group until it has a leader: the other voters may not have opened their replicas yet.
 /// After some attempts, the election timeout takes over.
-async fn campaign(group: Weak<Group>) {
+async fn campaign(group: Weak<RaftGroup>) {
     let mut pause = CAMPAIGN_PAUSE;
     for _ in 0..CAMPAIGNS_MAX {
         tokio::time::sleep(pause).await;
@@ -72,7 +72,7 @@ async fn campaign(group: Weak<Group>) {
 }
 
 /// Initializes a new group if its designated first leader has not done so in time.
-async fn initialize_after_timeout(group: Weak<Group>, voters: BTreeSet<NodeId>) {
+async fn initialize_after_timeout(group: Weak<RaftGroup>, voters: BTreeSet<NodeId>) {
     let Some((mut leadership, timeout)) =
         group.upgrade().map(|group| (group.leadership(), group.timing.election_max()))
     else {

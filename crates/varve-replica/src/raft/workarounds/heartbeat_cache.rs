@@ -4,7 +4,7 @@
 //! has already accepted. That is safe as long as the replica has neither voted nor truncated entries since:
 //! [`CacheInvalidator`] is called before either happens. It is also called when the replica starts an election.
 //!
-//! openraft therefore does not know that the leader still exists. [`Group`](crate::raft::group::Group) applies the two
+//! openraft therefore does not know that the leader still exists. [`RaftGroup`](crate::raft::group::RaftGroup) applies the two
 //! rules that depend on it: a replica that hears its leader starts no election, and votes for no other candidate.
 
 use super::heartbeat_frames::Heartbeat;

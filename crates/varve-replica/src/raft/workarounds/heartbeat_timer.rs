@@ -5,7 +5,7 @@
 //! the failure detector that the node runs. See `docs/adr/0008-shared-heartbeat-timer.md`.
 
 use crate::raft::failure_detector::FailureDetector;
-use crate::raft::group::{Group, running};
+use crate::raft::group::{RaftGroup, running};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
@@ -28,7 +28,7 @@ pub(crate) struct HeartbeatTimer {
 
 #[derive(Debug, Default)]
 struct HeartbeatSchedule {
-    due: BTreeMap<(Instant, PartitionId), Weak<Group>>,
+    due: BTreeMap<(Instant, PartitionId), Weak<RaftGroup>>,
     /// The time that all intervals are counted from.
     origin: Option<Instant>,
     /// Number of groups. The heartbeat interval grows with it.
@@ -38,7 +38,7 @@ struct HeartbeatSchedule {
 
 impl HeartbeatTimer {
     /// Adds a group, which is removed automatically after it has stopped or is dropped.
-    pub(crate) fn add(self: &Arc<Self>, group: &Arc<Group>) {
+    pub(crate) fn add(self: &Arc<Self>, group: &Arc<RaftGroup>) {
         let is_running = {
             let mut schedule = self.lock();
             schedule.count += 1;
@@ -86,16 +86,16 @@ impl HeartbeatTimer {
 
 impl HeartbeatSchedule {
     /// Removes the groups that are due, and returns them.
-    fn take_due(&mut self, now: Instant) -> Vec<Arc<Group>> {
+    fn take_due(&mut self, now: Instant) -> Vec<Arc<RaftGroup>> {
         let later = self.due.split_off(&(now, PartitionId::new(u64::MAX)));
         let due = std::mem::replace(&mut self.due, later);
-        let running: Vec<Arc<Group>> = due.values().filter_map(running).collect();
+        let running: Vec<Arc<RaftGroup>> = due.values().filter_map(running).collect();
         self.count = self.due.len() + running.len();
         running
     }
 
     /// Schedules the first heartbeat of a group after `now`, or its election if that is earlier.
-    fn insert(&mut self, group: &Arc<Group>, now: Instant, to_election: Option<Duration>) {
+    fn insert(&mut self, group: &Arc<RaftGroup>, now: Instant, to_election: Option<Duration>) {
         // Requests may still use a stopped replica after its partition was opened again. Both have the same key here,
         // so the stopped one could replace the new one.
         if group.has_stopped() {

@@ -5,10 +5,10 @@
 //! election and while a member is silent: a node that lacks processor time must not get more work.
 //!
 //! Meanwhile, openraft does not know that a majority still answers, and would reject new entries. Therefore
-//! [`Group::wake`] is called before each write.
+//! [`RaftGroup::wake`] is called before each write.
 
 use super::heartbeat_cache::HeartbeatContent;
-use crate::raft::group::Group;
+use crate::raft::group::RaftGroup;
 use crate::raft::types::{RaftLogId, RaftVote, from_raft, to_raft};
 use futures::FutureExt;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -78,7 +78,7 @@ impl IdleHeartbeats {
     }
 }
 
-impl Group {
+impl RaftGroup {
     /// Sends a heartbeat to each member, if this replica leads.
     pub(super) fn send_heartbeats(&self) {
         let Some(vote) = self.leader_vote(&self.raft_metrics.borrow_watched()) else { return };

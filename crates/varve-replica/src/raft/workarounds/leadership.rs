@@ -5,7 +5,7 @@
 //! parts improve on that:
 //!
 //! - [`Leadership`] only names this replica while a majority has answered it recently.
-//! - [`Group::leader`] forgets another leader that was not heard for the longest election timeout.
+//! - [`RaftGroup::leader`] forgets another leader that was not heard for the longest election timeout.
 //! - [`MemberContacts`] pauses a leader without a quorum. If it can still send to its followers, although their answers
 //!   do not arrive, its heartbeats would prevent them from electing another leader. After a pause it sends again for
 //!   the same time: the others may need entries that only it has, without which none of them can win an election.
@@ -14,7 +14,7 @@
 //!   when new ones fail. So the answers of members that receive no entries do not count towards the quorum.
 
 use crate::raft::failure_detector::RunTime;
-use crate::raft::group::Group;
+use crate::raft::group::RaftGroup;
 use crate::raft::types::{RaftVote, Types};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::metrics::RaftServerMetrics;
@@ -45,7 +45,7 @@ impl Leadership {
     }
 }
 
-impl Group {
+impl RaftGroup {
     /// Derives the leadership from openraft's metrics and the answers of the members, and publishes it. Called when the
     /// metrics change, and before each heartbeat.
     pub(super) fn update_leadership(&self) {
@@ -117,7 +117,7 @@ impl Group {
 
 /// Publishes the leadership of a group until openraft stops.
 pub(crate) async fn observe(
-    group: Weak<Group>,
+    group: Weak<RaftGroup>,
     mut metrics: WatchReceiverOf<Types, RaftServerMetrics<Types>>,
 ) {
     while let Some(running) = group.upgrade() {

@@ -8,7 +8,7 @@
 //! entries without a real majority.
 
 use crate::raft::commands::wait_durable;
-use crate::raft::group::{Group, running};
+use crate::raft::group::{RaftGroup, running};
 use crate::raft::messages::Request;
 use crate::raft::proposer::RETRY_PAUSE;
 use std::sync::Weak;
@@ -58,7 +58,7 @@ impl RejoinState {
     }
 }
 
-impl Group {
+impl RaftGroup {
     /// Returns whether the replica has all entries again: those that were committed when this was called are durable on
     /// this node.
     async fn has_caught_up(&self) -> bool {
@@ -82,7 +82,7 @@ impl Group {
 }
 
 /// Completes the rejoin of a replica in the background.
-pub(crate) async fn finish_rejoin(group: Weak<Group>, storage: Storage) {
+pub(crate) async fn finish_rejoin(group: Weak<RaftGroup>, storage: Storage) {
     loop {
         let Some(group) = running(&group) else { return };
         let mut pause = RETRY_PAUSE;
