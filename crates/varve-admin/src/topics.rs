@@ -194,7 +194,9 @@ mod tests {
         let state = |partitions: &[Partition]| {
             topic_state(&Topic { partitions: partitions.to_vec(), ..Topic::default() }, &[server(1, true)])
         };
-        let (good, damaged, leaderless) = (of(0, Some(1), &[]), of(1, Some(1), &[1]), of(2, None, &[]));
+        let good = of(0, Some(1), &[]);
+        let damaged = of(1, Some(1), &[1]);
+        let leaderless = of(2, None, &[]);
         assert_eq!(state(std::slice::from_ref(&good)), "ok");
         assert_eq!(state(&[good.clone(), damaged.clone()]), "failed on node-1: partition 1");
         assert_eq!(state(&[good, damaged, leaderless]), "no leader, offsets unknown: partition 2 and 1 more");

@@ -67,7 +67,8 @@ mod tests {
 
     #[test]
     fn passwords_are_not_printed() {
-        let (name, password) = ("alice".to_owned(), "hidden".to_owned());
+        let name = "alice".to_owned();
+        let password = "hidden".to_owned();
         let printed = format!("{:?}", super::v1::CreateUserRequest { name, password, replace: true });
         assert!(printed.contains("alice") && !printed.contains("hidden"), "{printed}");
     }

@@ -97,7 +97,8 @@ impl Authorizer {
         // Read before the decision, so that a policy replaced in between triggers another decision.
         let generation = self.generation();
         let decision = self.decide(subject, object, action).await;
-        let (subject, object) = (subject.to_owned(), object.into());
+        let subject = subject.to_owned();
+        let object = object.into();
         StreamPermission { authorizer: self.clone(), subject, object, action, generation, decision }
     }
 

@@ -63,7 +63,8 @@ fn offsets(partitions: std::ops::Range<u32>, offset: u64) -> Vec<v1::GroupOffset
 /// Commits offsets of one group with concurrent callers. Each waits for the answer before its next commit.
 async fn measure_commits(client: &Client, divisor: u32, report: &mut Report) -> Result<(), Failure> {
     client.set_group_offsets("commits", offsets(0..1, 0)).await?;
-    let (started, until) = (Instant::now(), Instant::now() + COMMIT_TIME / divisor);
+    let started = Instant::now();
+    let until = Instant::now() + COMMIT_TIME / divisor;
     let callers = (0..CALLERS).map(|_| async move {
         let mut count = 0;
         while Instant::now() < until {
@@ -115,7 +116,8 @@ impl Members {
 
     fn add(&mut self, client: &Client, count: u32) {
         for _ in 0..count {
-            let (group, read) = (client.group(self.group_name).topics([TOPIC]), Arc::clone(&self.read));
+            let group = client.group(self.group_name).topics([TOPIC]);
+            let read = Arc::clone(&self.read);
             self.tasks.spawn(async move {
                 let Ok(mut consumer) = group.join().await else { return };
                 while consumer.next().await.is_ok() {
@@ -141,7 +143,8 @@ async fn wait_until_stable(client: &Client, group_name: &str, members: u32) -> R
 }
 
 async fn measure_rebalance(client: &Client, divisor: u32, report: &mut Report) -> Result<(), Failure> {
-    let (members, partitions) = (MEMBERS / divisor, PARTITIONS / divisor);
+    let members = MEMBERS / divisor;
+    let partitions = PARTITIONS / divisor;
     let mut group = Members::new("rebalance");
     let started = Instant::now();
     group.add(client, members);
@@ -169,8 +172,9 @@ async fn measure_steady_load(
     group.add(client, partitions);
     wait_until_stable(client, group.group_name, partitions).await?;
     let producer = client.producer(TOPIC).build().await?;
-    let (before, read_before, started) =
-        (servers.usage()?, group.read.load(Ordering::Relaxed), Instant::now());
+    let before = servers.usage()?;
+    let read_before = group.read.load(Ordering::Relaxed);
+    let started = Instant::now();
     while started.elapsed() < STEADY_TIME / divisor {
         let second = Instant::now();
         for partition in 0..partitions {
@@ -178,7 +182,8 @@ async fn measure_steady_load(
         }
         tokio::time::sleep(Duration::from_secs(1).saturating_sub(second.elapsed())).await;
     }
-    let (used, elapsed) = (servers.usage()?, started.elapsed());
+    let used = servers.usage()?;
+    let elapsed = started.elapsed();
     let read = group.read.load(Ordering::Relaxed) - read_before;
     let described = client.describe_group("steady").await?;
     let lag = described.positions.iter().filter_map(|position| position.lag_time.as_ref());

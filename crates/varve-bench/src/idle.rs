@@ -39,7 +39,8 @@ pub(crate) async fn measure(binary: &Path, dir: &Path, divisor: u32) -> Result<R
 
 /// Returns the processor time of all servers as a share of one core, and their resources at the end.
 pub(crate) async fn measure_idle(servers: &Servers, divisor: u32) -> Result<(f64, Usage), Failure> {
-    let (before, started) = (servers.usage()?, Instant::now());
+    let before = servers.usage()?;
+    let started = Instant::now();
     tokio::time::sleep(IDLE_TIME / divisor).await;
     let after = servers.usage()?;
     let share = after.cpu.saturating_sub(before.cpu).as_secs_f64() / started.elapsed().as_secs_f64();

@@ -52,7 +52,8 @@ pub(crate) fn sync_two_of_three(dir: &Path, bytes: usize, count: usize) -> Resul
         for file in 0..3 {
             let (sender, turns) = mpsc::channel::<u64>();
             begin.push(sender);
-            let (path, done) = (dir.join(format!("limit-quorum-{file}")), done.clone());
+            let path = dir.join(format!("limit-quorum-{file}"));
+            let done = done.clone();
             scope.spawn(move || {
                 // The main thread gets no answer from this one, and fails after `SYNC_TIMEOUT`.
                 if let Err(error) = sync_each_turn(&path, bytes, count, &turns, &done) {
@@ -100,7 +101,8 @@ fn sync_each_turn(
 /// else that a server does. The leader receives the block, sends it to both followers, writes and syncs it, and answers
 /// when one of them has also synced it.
 pub(crate) fn bare_replication(dir: &Path, bytes: usize, count: usize) -> Result<Vec<Duration>, Failure> {
-    let (caller, leader) = (loopback_socket()?, loopback_socket()?);
+    let caller = loopback_socket()?;
+    let leader = loopback_socket()?;
     let followers = [loopback_socket()?, loopback_socket()?];
     let follower_addrs = [followers[0].local_addr()?, followers[1].local_addr()?];
     let leader_addr = leader.local_addr()?;
@@ -150,7 +152,8 @@ fn lead(
     count: usize,
 ) -> Result<(), Failure> {
     let mut block = vec![0_u8; bytes];
-    let (mut done, mut waiting_caller) = (0, None);
+    let mut done = 0;
+    let mut waiting_caller = None;
     while done < count as u64 {
         let (len, from) = socket.recv_from(&mut block)?;
         let turn = u64::from_be_bytes(block[..8].try_into()?);

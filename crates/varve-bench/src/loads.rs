@@ -61,9 +61,13 @@ impl Measurement<'_> {
     /// Produces one record at a time with the unary RPC.
     async fn single_producer(&mut self) -> Result<(), Failure> {
         self.create("single").await?;
-        let (mut growing, mut overwriting, mut quorum) = (Vec::new(), Vec::new(), Vec::new());
-        let (mut bare, mut trips) = (Vec::new(), Vec::new());
-        let (mut samples, mut used) = (Vec::new(), Duration::ZERO);
+        let mut growing = Vec::new();
+        let mut overwriting = Vec::new();
+        let mut quorum = Vec::new();
+        let mut bare = Vec::new();
+        let mut trips = Vec::new();
+        let mut samples = Vec::new();
+        let mut used = Duration::ZERO;
         for _ in 0..ROUNDS {
             let count = 600 / self.divisor;
             growing.extend(limits::append_and_sync(self.dir, RECORD_BYTES, count / 2)?);
@@ -118,7 +122,9 @@ impl Measurement<'_> {
     /// Produces with many concurrent callers, each one record at a time.
     async fn concurrent_producers(&mut self) -> Result<(), Failure> {
         self.create("many").await?;
-        let (mut alone, mut together, mut samples) = (Vec::new(), Vec::new(), Vec::new());
+        let mut alone = Vec::new();
+        let mut together = Vec::new();
+        let mut samples = Vec::new();
         for _ in 0..ROUNDS {
             let (rate, _) = run_callers(self.client, 1, 1_000 / self.divisor).await?;
             alone.push(rate);
@@ -156,13 +162,15 @@ impl Measurement<'_> {
         self.create("batches").await?;
         let batch = batch(BATCH_RECORDS)?;
         let bytes = batch.as_bytes().len();
-        let (mut rates, mut limit) = (Vec::new(), Vec::new());
+        let mut rates = Vec::new();
+        let mut limit = Vec::new();
         for _ in 0..ROUNDS {
             limit.push(limits::stream_and_sync(self.dir, 256 / self.divisor)?);
             let started = Instant::now();
             let calls = self.batch_calls();
             let workers = (0..BATCHES).map(|_| {
-                let (client, batch) = (self.client.clone(), batch.clone());
+                let client = self.client.clone();
+                let batch = batch.clone();
                 tokio::spawn(async move {
                     for _ in 0..calls / BATCHES {
                         client.produce(produce_request("batches", &batch)).await?;
@@ -193,7 +201,8 @@ impl Measurement<'_> {
         let mut rates = Vec::new();
         for _ in 0..ROUNDS {
             let mut consumer = self.client.consumer("batches").build().await?;
-            let (started, mut bytes) = (Instant::now(), 0);
+            let started = Instant::now();
+            let mut bytes = 0;
             while bytes < written {
                 let batch = consumer.next_batch().await?.ok_or("the log ends too early")?;
                 bytes += batch.batch.size_bytes() as u64;
@@ -207,7 +216,8 @@ impl Measurement<'_> {
 
     /// Reads one record at a time with the unary RPC.
     async fn single_reads(&mut self) -> Result<(), Failure> {
-        let (mut trips, mut samples) = (Vec::new(), Vec::new());
+        let mut trips = Vec::new();
+        let mut samples = Vec::new();
         for _ in 0..ROUNDS {
             let count = 600 / self.divisor;
             trips.extend(limits::round_trip(count).await?);
@@ -263,7 +273,8 @@ async fn run_callers(
     let batch = batch(1)?;
     let started = Instant::now();
     let calls = (0..callers).map(|_| {
-        let (client, batch) = (client.clone(), batch.clone());
+        let client = client.clone();
+        let batch = batch.clone();
         tokio::spawn(async move {
             let mut samples = Vec::with_capacity(records);
             for _ in 0..records {

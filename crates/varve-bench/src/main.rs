@@ -86,7 +86,8 @@ fn run(args: &Args) -> Result<String, Failure> {
     // The same number of threads as a server: one less than processors.
     let threads = std::thread::available_parallelism()?.get().saturating_sub(1).max(1);
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(threads).enable_all().build()?;
-    let (benchmark, path) = (args.benchmark.clone().unwrap_or(Benchmark::Node), dir.path().to_owned());
+    let benchmark = args.benchmark.clone().unwrap_or(Benchmark::Node);
+    let path = dir.path().to_owned();
     // A task of the runtime, as in a real application. `block_on` would wake this thread for each response.
     let measurement = runtime.spawn(async move {
         let report = match benchmark {

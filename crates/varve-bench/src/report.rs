@@ -39,7 +39,8 @@ const DISTURBED_RATIO: u32 = 3;
 impl Limit {
     /// Returns the median of the samples.
     pub(crate) fn of(samples: &mut [Duration]) -> Self {
-        let (undisturbed, median) = (quantile(samples, 10), quantile(samples, 50));
+        let undisturbed = quantile(samples, 10);
+        let median = quantile(samples, 50);
         Self { median, disturbed: median > undisturbed * DISTURBED_RATIO }
     }
 

@@ -204,7 +204,8 @@ fn free_ports(servers: usize) -> Result<Vec<Ports>, Failure> {
     let mut listeners = Vec::new();
     let mut ports = Vec::new();
     for _ in 0..servers {
-        let (rpc, gossip) = (TcpListener::bind("127.0.0.1:0")?, bind_gossip_port()?);
+        let rpc = TcpListener::bind("127.0.0.1:0")?;
+        let gossip = bind_gossip_port()?;
         ports.push(Ports { rpc: rpc.local_addr()?.port(), gossip: gossip.local_addr()?.port() });
         listeners.extend([rpc, gossip]);
     }

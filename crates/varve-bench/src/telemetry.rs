@@ -28,9 +28,11 @@ pub(crate) async fn measure(binary: &Path, dir: &Path, divisor: u32) -> Result<R
         [("in batches", RECORDS / divisor, false), ("one at a time", SINGLE_RECORDS / divisor, true)]
     {
         let mut ratios = Vec::new();
-        let (mut costs_with, mut costs_without) = (Vec::new(), Vec::new());
+        let mut costs_with = Vec::new();
+        let mut costs_without = Vec::new();
         for round in 0..ROUNDS {
-            let (mut cost_with, mut cost_without) = (0.0, 0.0);
+            let mut cost_with = 0.0;
+            let mut cost_without = 0.0;
             for turn in 0..2 {
                 if (round + turn) % 2 == 0 {
                     cost_with = cost(&with, &client_with, records, one_at_a_time).await?;
@@ -42,7 +44,8 @@ pub(crate) async fn measure(binary: &Path, dir: &Path, divisor: u32) -> Result<R
             costs_with.push(cost_with);
             costs_without.push(cost_without);
         }
-        let (cost_with, cost_without) = (median(&mut costs_with), median(&mut costs_without));
+        let cost_with = median(&mut costs_with);
+        let cost_without = median(&mut costs_without);
         report.value(
             &format!("{name}: processor time per record, with and without metrics"),
             format!("{:.2} µs, {:.2} µs", cost_with * 1e6, cost_without * 1e6),

@@ -180,7 +180,9 @@ impl RequestContext {
 
     /// The error for a producer name that belongs to another subject. It does not name that subject.
     pub(crate) fn not_the_owner(&self, name: &str) -> ApiError {
-        let (rule, action, name) = ("it belongs to another subject", "InitProducer", shorten(name));
+        let rule = "it belongs to another subject";
+        let action = "InitProducer";
+        let name = shorten(name);
         let Principal::Subject(caller) = &self.principal else {
             return ApiError::new(Reason::PermissionDenied, format!("the producer name {name:?}: {rule}"));
         };
@@ -199,7 +201,8 @@ impl RequestContext {
         let policy = match &self.principal {
             Principal::Anonymous | Principal::Node { .. } => None,
             Principal::Subject(subject) => {
-                let (authorizer, object) = (&subject.access.authorizer, Object::Topic(topic.as_str()));
+                let authorizer = &subject.access.authorizer;
+                let object = Object::Topic(topic.as_str());
                 let current = authorizer.stream_permission(&subject.name, object, action).await;
                 Some((Arc::clone(subject), current))
             }
@@ -252,9 +255,11 @@ impl Subject {
 
     fn denied(&self, object: Object<'_>, action: Action, decision: &Decision) -> ApiError {
         let subject = &*self.name;
-        let (rule, described) = (decision.basis.to_string(), object.to_string());
+        let rule = decision.basis.to_string();
+        let described = object.to_string();
         log_denial(subject, self.addr, &described, action.as_str(), &rule);
-        let (rule, described) = (shorten(&rule), shorten(&described));
+        let rule = shorten(&rule);
+        let described = shorten(&described);
         // Clients describe a topic before they use it. A rule for consume or produce also allows describe, so that a
         // subject without any rule may do none of them.
         let others = match (object, action, &decision.basis) {
@@ -345,7 +350,8 @@ impl LoggedDenials {
 /// Writes a denial to the audit log, unless an equal one was written a moment ago. Long texts are shortened.
 pub fn log_denial(subject: &str, addr: SocketAddr, object: &str, action: &str, rule: &str) {
     let [subject, object, rule] = [subject, object, rule].map(shorten);
-    let (now, caller) = (Instant::now(), (subject.to_string(), host_of(addr)));
+    let now = Instant::now();
+    let caller = (subject.to_string(), host_of(addr));
     let unreported = {
         let mut logged = LOGGED.lock().unwrap_or_else(PoisonError::into_inner);
         if logged.len() >= CALLERS_MAX && !logged.contains_key(&caller) {
@@ -355,7 +361,9 @@ pub fn log_denial(subject: &str, addr: SocketAddr, object: &str, action: &str, r
     };
     if let Some(unreported) = unreported {
         // As strings, so that control characters are escaped.
-        let (subject, object, rule) = (&*subject, &*object, &*rule);
+        let subject = &*subject;
+        let object = &*object;
+        let rule = &*rule;
         tracing::warn!(
             target: "varve::audit", subject, object, action, rule, peer_addr = %addr, unreported, "denied"
         );

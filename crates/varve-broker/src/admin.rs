@@ -353,7 +353,9 @@ impl Broker {
     /// The other voters that are alive, the best first. Those in maintenance would not keep the leadership, and those
     /// with a full disk accept no records.
     fn successors(&self, members: &RaftMembers) -> Vec<NodeId> {
-        let (this, alive, full) = (self.view.this(), self.view.alive(), self.view.full_disks());
+        let this = self.view.this();
+        let alive = self.view.alive();
+        let full = self.view.full_disks();
         let in_maintenance = self.view.in_maintenance();
         let others = members.voters.iter().copied().filter(|node| *node != this && alive.contains(node));
         let mut successors: Vec<NodeId> = others.collect();
@@ -449,7 +451,8 @@ impl Broker {
         &self,
         partitions: &[PartitionId],
     ) -> BTreeMap<PartitionId, (NodeId, Term)> {
-        let (state, this) = (self.view.state(), self.view.this());
+        let state = self.view.state();
+        let this = self.view.this();
         let mut by_node: BTreeMap<NodeId, Vec<PartitionId>> = BTreeMap::new();
         for id in partitions {
             let hosting = state.placement(*id).into_iter().flat_map(|placement| placement.hosting());
@@ -529,7 +532,8 @@ impl Broker {
     pub async fn describe_with_reports(&self, topic: &Arc<Topic>) -> Vec<PartitionDescription> {
         let described = self.describe_with_leaders(std::slice::from_ref(topic)).await.pop();
         let mut described = described.unwrap_or_default();
-        let (this, alive) = (self.view.this(), self.view.alive());
+        let this = self.view.this();
+        let alive = self.view.alive();
         let mut by_node: BTreeMap<NodeId, Vec<(usize, PartitionId)>> = BTreeMap::new();
         for (at, (partition, id)) in described.iter().zip(&topic.definition.partitions).enumerate() {
             let replicas = partition.replicas.iter().copied().filter(|node| alive.contains(node));
@@ -736,7 +740,8 @@ impl ReplicaReport {
             Replica::Elsewhere => return Self::default(),
         };
         let status = replica.status();
-        let (progress, size_bytes) = (status.progress, status.size_bytes);
+        let progress = status.progress;
+        let size_bytes = status.size_bytes;
         let size = ReplicaSize {
             log_start_offset: progress.log_start_offset,
             high_watermark: progress.high_watermark,

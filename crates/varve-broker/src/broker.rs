@@ -125,7 +125,8 @@ impl Broker {
         tasks.spawn(replicas::learn_high_watermarks(topics.clone(), changes.clone()).boxed());
         tasks.spawn(health.clone().run(view.clone(), topics.clone(), changes).boxed());
         tasks.spawn(replicas::catch_up(health, view.clone(), topics.clone()).boxed());
-        let (groups, group_metrics) = (Coordinator::default(), GroupMetrics::default());
+        let groups = Coordinator::default();
+        let group_metrics = GroupMetrics::default();
         let context = ShardContext {
             env: env.clone(),
             view: view.clone(),
@@ -137,7 +138,8 @@ impl Broker {
         tasks.spawn(groups.clone().run(topics.clone(), context).boxed());
         let (servers, updating) = ServerList::new(view.clone());
         tasks.spawn(updating.boxed());
-        let (streams, follower_lags) = (OpenStreams::default(), FollowerLags::default());
+        let streams = OpenStreams::default();
+        let follower_lags = FollowerLags::default();
         let is_measured = env.telemetry.exposition().is_some();
         if is_measured {
             tasks.spawn(follower_lags.clone().run(env.clone(), view.clone(), topics.clone()).boxed());

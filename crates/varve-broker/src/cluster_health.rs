@@ -96,8 +96,10 @@ impl Broker {
                 }
             }
         }
-        let (state, liveness) = (self.view.state(), self.view.liveness());
-        let (mut summary, controller_leader) = (state.health(&liveness), self.view.controller_leader());
+        let state = self.view.state();
+        let liveness = self.view.liveness();
+        let mut summary = state.health(&liveness);
+        let controller_leader = self.view.controller_leader();
         reports.iter().flat_map(|report| &report.leaderless).for_each(|id| summary.leaderless.add(*id));
         let voters = self.view.metadata.members().voters.len();
         let voters_wanted = controller_voters_wanted(&state, &liveness);
@@ -130,14 +132,16 @@ impl Broker {
         let unopened = topics.values().flat_map(|topic| {
             topic.replicas().filter_map(|(partition, _, replica)| match replica {
                 Replica::Failed(error) => {
-                    let (topic, error) = (topic.name.to_string(), error.to_string());
+                    let topic = topic.name.to_string();
+                    let error = error.to_string();
                     Some(UnopenedReplica { topic, partition, error })
                 }
                 Replica::Open(_) | Replica::Elsewhere => None,
             })
         });
         let (unopened_replicas, unopened) = count_and_list(unopened);
-        let (node, disk_full) = (self.view.this(), self.view.metadata.is_disk_full());
+        let node = self.view.this();
+        let disk_full = self.view.metadata.is_disk_full();
         let state = self.view.state();
         let is_reported = |id| state.placement(id).is_none_or(|placement| placement.damaged.contains(&node));
         let damaged = topics.values().flat_map(|topic| topic.replicas()).filter_map(|(_, id, replica)| {
@@ -174,7 +178,8 @@ fn is_lagging(lag: &FollowerLag) -> bool {
 
 /// Counts all items, and keeps the first.
 fn count_and_list<T>(items: impl Iterator<Item = T>) -> (u32, Vec<T>) {
-    let (mut count, mut listed) = (0_u32, Vec::new());
+    let mut count = 0_u32;
+    let mut listed = Vec::new();
     for item in items {
         count = count.saturating_add(1);
         if listed.len() < LISTED_MAX {
@@ -232,8 +237,8 @@ impl HealthInput<'_> {
         problems.extend(summary.damaged.first.iter().flat_map(|id| self.damaged(*id)));
         problems.extend(self.reports.iter().flat_map(|report| self.damaged_voters(report)));
         problems.extend(self.reports.iter().flat_map(|report| self.unopened(report)));
-        let (one, many) =
-            ("has fewer live replicas than it should", "have fewer live replicas than they should");
+        let one = "has fewer live replicas than it should";
+        let many = "have fewer live replicas than they should";
         problems.extend(partitions(&summary.under_replicated, one, many));
         problems.extend(self.lagging());
         problems.extend(filled_shards(self.reports, 100..));
@@ -398,7 +403,10 @@ mod tests {
     use crate::test_cluster::{create_topic, maintain, register};
 
     fn lag(follower: NodeId, records: u64, lag_ms: Option<u64>) -> FollowerLag {
-        let (topic, partition, entries, has_answered) = ("a".to_owned(), 0, records, true);
+        let topic = "a".to_owned();
+        let partition = 0;
+        let entries = records;
+        let has_answered = true;
         FollowerLag { topic, partition, follower, entries, records, lag_ms, has_answered }
     }
 

@@ -119,9 +119,12 @@ mod tests {
     #[tokio::test(flavor = "multi_thread")]
     async fn tasks_at_the_same_time_are_bounded() {
         let pool = CpuPool::new(Blocking::Pool);
-        let (now, most) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
+        let now = Arc::new(AtomicUsize::new(0));
+        let most = Arc::new(AtomicUsize::new(0));
         let tasks = (0..CPU_POOL_TASKS_MAX * 8).map(|_| {
-            let (pool, now, most) = (pool.clone(), Arc::clone(&now), Arc::clone(&most));
+            let pool = pool.clone();
+            let now = Arc::clone(&now);
+            let most = Arc::clone(&most);
             tokio::spawn(async move {
                 let work = move || {
                     most.fetch_max(now.fetch_add(1, Ordering::SeqCst) + 1, Ordering::SeqCst);
@@ -141,8 +144,10 @@ mod tests {
     async fn one_client_leaves_room_for_others() {
         let pool = CpuPool::new(Blocking::Pool);
         let policy = "p, alice, *, *\n";
-        let (alice, bob) = (subject("alice", policy), subject("bob", policy));
-        let (mut ends, mut tasks) = (Vec::new(), Vec::new());
+        let alice = subject("alice", policy);
+        let bob = subject("bob", policy);
+        let mut ends = Vec::new();
+        let mut tasks = Vec::new();
         for _ in 0..2 * CPU_POOL_TASKS_MAX {
             let (end, ended) = mpsc::channel::<()>();
             let mut task = Box::pin(pool.run(&alice, Effort::Unknown, move || ended.recv().is_err()));

@@ -350,7 +350,8 @@ mod tests {
     const AT: &str = "topic events partition 3";
 
     fn damage() -> Damage {
-        let (first_index, last_index) = (Index::new(5), None);
+        let first_index = Index::new(5);
+        let last_index = None;
         Damage { file: "/data/x.log".into(), position: 4096, first_index, last_index, reason: "torn" }
     }
 
@@ -360,8 +361,11 @@ mod tests {
 
     #[test]
     fn produce_errors_keep_their_details() {
-        let (id, expected, actual) = (ProducerId::new(7), Offset::new(4), Offset::new(9));
-        let (found, current) = (ProducerEpoch::new(1), ProducerEpoch::new(2));
+        let id = ProducerId::new(7);
+        let expected = Offset::new(4);
+        let actual = Offset::new(9);
+        let found = ProducerEpoch::new(1);
+        let current = ProducerEpoch::new(2);
         let cases = [
             (ProduceError::ExpectedOffsetMismatch { expected, actual }, Reason::ExpectedOffsetMismatch),
             (ProduceError::Fenced { id, found, current }, Reason::Fenced),
@@ -405,7 +409,9 @@ mod tests {
 
     #[test]
     fn read_errors_keep_their_details() {
-        let (offset, log_start_offset, high_watermark) = (Offset::new(1), Offset::new(10), Offset::new(20));
+        let offset = Offset::new(1);
+        let log_start_offset = Offset::new(10);
+        let high_watermark = Offset::new(20);
         let trimmed = read_error(ReadError::Trimmed { offset, log_start_offset, high_watermark }, AT);
         assert_eq!(trimmed.reason, Reason::OffsetTrimmed);
         assert_eq!(trimmed.number(meta::LOG_START_OFFSET), Some(10));
@@ -424,7 +430,8 @@ mod tests {
 
     #[test]
     fn a_replica_without_its_data_reports_data_loss() {
-        let (id, reason) = (PartitionId::new(7), "entry 5 is missing".to_owned());
+        let id = PartitionId::new(7);
+        let reason = "entry 5 is missing".to_owned();
         for lost in [OpenReplicaError::FilesMissing { id }, OpenReplicaError::DataLost { id, reason }] {
             let error = open_error(&lost, AT);
             assert_eq!(error.reason, Reason::DataLoss);

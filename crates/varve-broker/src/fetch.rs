@@ -67,7 +67,8 @@ impl FetchRequest {
     /// A request for all records from an offset on.
     #[must_use]
     pub fn from_offset(offset: Offset, out_of_range: OutOfRange) -> Self {
-        let (at, consistency) = (Start::Offset(offset), Consistency::Committed);
+        let at = Start::Offset(offset);
+        let consistency = Consistency::Committed;
         Self {
             start: ReadStart { at, out_of_range, consistency, min_offset: None },
             as_batches: false,
@@ -453,7 +454,8 @@ impl Reader {
     /// # Errors
     /// If the records cannot be read.
     pub async fn read(&mut self, bytes_max: usize, memory: &mut ReadMemory) -> Result<Piece, ApiError> {
-        let (mut records, mut batches) = (Vec::new(), Vec::new());
+        let mut records = Vec::new();
+        let mut batches = Vec::new();
         let bytes_max = bytes_max.min(memory.bytes_left());
         memory.begin();
         if !self.has_ended() {
@@ -511,13 +513,16 @@ impl Reader {
     #[must_use]
     pub fn empty_piece(&self) -> Piece {
         let LogRange { log_start_offset, high_watermark } = self.source.range();
-        let (records, batches, next_offset) = (Vec::new(), Vec::new(), self.next);
+        let records = Vec::new();
+        let batches = Vec::new();
+        let next_offset = self.next;
         Piece { records, batches, next_offset, log_start_offset, high_watermark, memory: None }
     }
 
     /// Counts the records of a piece as consumed.
     fn count_consumed(&self, piece: &Piece) {
-        let (mut count, mut bytes) = (piece.records.len() as u64, 0);
+        let mut count = piece.records.len() as u64;
+        let mut bytes = 0;
         for FetchedRecord { record, .. } in &piece.records {
             bytes += payload_bytes(record);
         }
@@ -630,7 +635,8 @@ impl Reader {
             self.ended = true;
             return Ok(false);
         }
-        let (effort, next) = (Effort::to_unpack(&batch, self.next), self.next);
+        let effort = Effort::to_unpack(&batch, self.next);
+        let next = self.next;
         let records = self.broker.cpu_pool.run(&self.ctx, effort, move || unpack(&batch, next)).await;
         let (records, bytes) = records.map_err(|error| self.unreadable(&error))?;
         // The size is only known now. Until here, the limit of the pool has applied.
@@ -747,7 +753,8 @@ mod tests {
         const VALUE_BYTES: usize = 1_000_000;
         let cluster = TestCluster::start(1).await;
         cluster.create_topic("events", 1).await;
-        let (broker, ctx) = (cluster.any(), anyone());
+        let broker = cluster.any();
+        let ctx = anyone();
         let target = broker.topics.get("events").await.unwrap().partition(0).unwrap();
         let mut batch = BatchBuilder::new(Compression::None);
         batch.push(Timestamp::new(0), None, Some(&vec![0; VALUE_BYTES]), &[]).unwrap();
@@ -787,7 +794,8 @@ mod tests {
         const VALUE_BYTES: usize = RATIO_EXEMPT_BYTES / 2;
         let cluster = TestCluster::start(1).await;
         cluster.create_topic("events", 1).await;
-        let (broker, ctx) = (cluster.any(), anyone());
+        let broker = cluster.any();
+        let ctx = anyone();
         let target = broker.topics.get("events").await.unwrap().partition(0).unwrap();
         let mut batch = BatchBuilder::new(Compression::Zstd);
         for value in [b"small".as_slice(), &vec![0; VALUE_BYTES]] {
@@ -813,7 +821,8 @@ mod tests {
     async fn no_read_skips_a_batch_that_cannot_be_decompressed() {
         let cluster = TestCluster::start(1).await;
         cluster.create_topic("events", 1).await;
-        let (broker, ctx) = (cluster.any(), anyone());
+        let broker = cluster.any();
+        let ctx = anyone();
         let target = broker.topics.get("events").await.unwrap().partition(0).unwrap();
         // The second batch has a higher compression ratio than readers accept.
         let zeros = vec![0; 2 * RATIO_EXEMPT_BYTES];
@@ -835,7 +844,8 @@ mod tests {
         const VALUE_BYTES: usize = 512 * 1024;
         let cluster = TestCluster::start(1).await;
         cluster.create_topic("events", 1).await;
-        let (broker, ctx) = (cluster.any(), anyone());
+        let broker = cluster.any();
+        let ctx = anyone();
         let target = broker.topics.get("events").await.unwrap().partition(0).unwrap();
         let mut batch = BatchBuilder::new(Compression::Zstd);
         for record in 0..RECORDS {
@@ -864,7 +874,8 @@ mod tests {
 
     #[test]
     fn read_from_the_middle_of_a_large_batch_is_long_work() {
-        let (mut batch, value) = (BatchBuilder::new(Compression::None), vec![0; INLINE_BYTES_MAX]);
+        let mut batch = BatchBuilder::new(Compression::None);
+        let value = vec![0; INLINE_BYTES_MAX];
         for _ in 0..2 {
             batch.push(Timestamp::new(0), None, Some(&value), &[]).unwrap();
         }
@@ -879,7 +890,8 @@ mod tests {
     async fn consumed_bytes_include_headers() {
         let cluster = TestCluster::start(1).await;
         cluster.create_topic("events", 1).await;
-        let (broker, ctx) = (cluster.any(), anyone());
+        let broker = cluster.any();
+        let ctx = anyone();
         let target = broker.topics.get("events").await.unwrap().partition(0).unwrap();
         let mut batch = BatchBuilder::new(Compression::None);
         let headers = [HeaderRef { name: "type", value: Some(b"order") }];
@@ -900,7 +912,8 @@ mod tests {
     async fn piece_with_many_headers_has_few_records() {
         let cluster = TestCluster::start(1).await;
         cluster.create_topic("events", 1).await;
-        let (broker, ctx) = (cluster.any(), anyone());
+        let broker = cluster.any();
+        let ctx = anyone();
         let target = broker.topics.get("events").await.unwrap().partition(0).unwrap();
         let mut batch = BatchBuilder::new(Compression::None);
         let headers =
@@ -921,7 +934,8 @@ mod tests {
     async fn read_ends_when_a_new_policy_forbids_it() {
         let cluster = TestCluster::start(1).await;
         cluster.create_topic("events", 1).await;
-        let (broker, ctx) = (cluster.any(), subject("reader", "p, reader, events, consume\n"));
+        let broker = cluster.any();
+        let ctx = subject("reader", "p, reader, events, consume\n");
         let target = broker.topics.get("events").await.unwrap().partition(0).unwrap();
         let mut reader = within(broker.open_reader(&ctx, &target, &read_from(0))).await.unwrap();
         assert!(read_piece(&mut reader).await.unwrap().records.is_empty());
@@ -946,7 +960,8 @@ mod tests {
         let target = cluster.any().topics.known("events").unwrap().partition(0).unwrap();
         let env = Env { disk: Arc::new(FaultyDisk::new(2)), ..Env::real() };
         let storage = Storage::open(&env, Path::new("/data"), StorageConfig::default()).unwrap();
-        let (id, settings) = (target.id().unwrap(), PartitionSettings::default());
+        let id = target.id().unwrap();
+        let settings = PartitionSettings::default();
         let replica = Partition::open_damaged(&env, &storage, id, settings).await.unwrap();
         let begun = within(begin_read(&target, &replica, &read_from(5).start)).await;
         assert_eq!(begun.unwrap_err().reason, Reason::DataLoss);

@@ -141,7 +141,8 @@ pub(crate) struct BatchHead {
 
 impl BatchHead {
     pub(crate) fn of(stored: &StoredBatch) -> Self {
-        let (LogId { term, index }, append_time) = (stored.log_id, stored.append_time);
+        let LogId { term, index } = stored.log_id;
+        let append_time = stored.append_time;
         Self { term, index, append_time, bytes: stored.batch.size_bytes() }
     }
 }
@@ -381,7 +382,8 @@ impl Forwarder {
         if let Some(poll) = polls.get(&key).and_then(WeakShared::upgrade) {
             return poll;
         }
-        let (client, guard) = (self.client.clone(), PollGuard { polls: Arc::clone(&self.polls), key });
+        let client = self.client.clone();
+        let guard = PollGuard { polls: Arc::clone(&self.polls), key };
         let poll = async move {
             let _guard = guard;
             let PollKey { node, partition, from, until } = key;
@@ -409,7 +411,8 @@ impl Forwarder {
         let request = PeerRequest::BeginRead { partition, start: start.clone() };
         let (BeginReadAnswer { next, range }, _) =
             self.read(node, &request, FRESHNESS_TIMEOUT + READ_TIMEOUT).await?;
-        let (forwarder, range) = (self.clone(), watch::Sender::new(range));
+        let forwarder = self.clone();
+        let range = watch::Sender::new(range);
         Ok((RemoteReplica { forwarder, node, partition, range, poll: None, received: None }, next))
     }
 }
@@ -489,7 +492,8 @@ impl RemoteReplica {
             let poll = match &self.poll {
                 Some((from, poll)) if *from == next => poll.clone(),
                 _ => {
-                    let (node, partition) = (self.node, self.partition);
+                    let node = self.node;
+                    let partition = self.partition;
                     self.forwarder.poll(PollKey { node, partition, from: next, until })
                 }
             };
@@ -523,7 +527,8 @@ fn decode_batches(node: NodeId, head: FetchAnswer, mut body: Bytes) -> Polled {
     }
     let batch = |head: BatchHead| {
         let bytes = (head.bytes <= body.len()).then(|| body.split_to(head.bytes))?;
-        let (log_id, append_time) = (LogId { term: head.term, index: head.index }, head.append_time);
+        let log_id = LogId { term: head.term, index: head.index };
+        let append_time = head.append_time;
         Some(StoredBatch { log_id, append_time, batch: Batch::from_trusted(bytes).ok()? })
     };
     let batches: Option<Vec<StoredBatch>> = head.batches.into_iter().map(batch).collect();
@@ -592,7 +597,8 @@ mod tests {
                 node.produced.notified().await;
                 let mut batch = BatchBuilder::new(Compression::None);
                 batch.push(Timestamp::new(0), None, Some(b"v"), &[]).unwrap();
-                let (log_id, append_time) = (LogId::default(), Timestamp::new(0));
+                let log_id = LogId::default();
+                let append_time = Timestamp::new(0);
                 let stored = StoredBatch { log_id, append_time, batch: batch.build().unwrap() };
                 let range = LogRange { log_start_offset: Offset::new(0), high_watermark: Offset::new(1) };
                 let head = FetchAnswer { range, batches: vec![BatchHead::of(&stored)], too_large: None };
@@ -622,7 +628,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn changes_and_reports_do_not_wait_for_slow_partitions() {
-        let (forwarder, node) = (forwarder_over(NodeId::new(1), SlowNode), NodeId::new(2));
+        let forwarder = forwarder_over(NodeId::new(1), SlowNode);
+        let node = NodeId::new(2);
         for lane in [PeerLane::Produce, PeerLane::Fetch] {
             let send = || forwarder.client.send(node.get(), lane, Bytes::from_static(b"slow").into());
             // Until the queue is full.

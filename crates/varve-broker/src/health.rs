@@ -232,7 +232,8 @@ fn knows_leader(view: &ClusterView, topics: &Topics) -> bool {
 
 /// How many replicas could not be opened, and how many are damaged.
 fn count_faulty(topics: &Topics) -> (usize, usize) {
-    let (mut unopened, mut damaged) = (0, 0);
+    let mut unopened = 0;
+    let mut damaged = 0;
     for topic in topics.all().values() {
         for (_, _, replica) in topic.replicas() {
             match replica {

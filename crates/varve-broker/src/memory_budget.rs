@@ -92,7 +92,8 @@ struct ReceiveTimer(AbortHandle);
 impl ReceiveLimit {
     /// Begins the time for one response, which uses memory of `budget`.
     fn start(&self, budget: &ClientBudget) -> ReceiveTimer {
-        let (Self { close, time_max }, budget) = (self.clone(), budget.clone());
+        let Self { close, time_max } = self.clone();
+        let budget = budget.clone();
         let timer = varve_env::spawn_task(async move {
             sleep(time_max).await;
             while budget.has_spare() {
@@ -265,7 +266,8 @@ mod tests {
     #[test]
     fn one_client_uses_at_most_half_of_the_memory() {
         let budget = MemoryBudget::new(256 * MIB);
-        let (first, second) = (client(&budget, 1), client(&budget, 2));
+        let first = client(&budget, 1);
+        let second = client(&budget, 2);
         let held: Vec<_> = (0..4).map(|_| first.try_reserve(32 * MIB).unwrap()).collect();
         assert!(client(&budget, 1).try_reserve(1).is_none());
         assert!(first.reserve(1).now_or_never().is_none());
@@ -280,7 +282,8 @@ mod tests {
     #[tokio::test]
     async fn request_that_waits_for_its_client_holds_no_memory_of_others() {
         let budget = MemoryBudget::new(256 * MIB);
-        let (first, second) = (client(&budget, 1), client(&budget, 2));
+        let first = client(&budget, 1);
+        let second = client(&budget, 2);
         let held = first.reserve(128 * MIB).await;
         let mut waiting = Box::pin(first.reserve(100 * MIB));
         assert!((&mut waiting).now_or_never().is_none());
@@ -294,7 +297,8 @@ mod tests {
     #[test]
     fn large_requests_leave_memory_for_small_ones() {
         let budget = MemoryBudget::new(256 * MIB);
-        let (mut arriving, mut waiting) = (Vec::new(), Vec::new());
+        let mut arriving = Vec::new();
+        let mut waiting = Vec::new();
         for number in 1..=3 {
             let client = client(&budget, number);
             let mut reserving = Box::pin(async move { client.reserve(100 * MIB).await });

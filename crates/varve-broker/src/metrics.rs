@@ -184,7 +184,8 @@ impl OpenStreams {
         next: Offset,
         high_watermark: impl Fn() -> Offset + Send + Sync + 'static,
     ) -> ConsumeStreamGuard {
-        let (high_watermark, next) = (Box::new(high_watermark), AtomicU64::new(next.get()));
+        let high_watermark = Box::new(high_watermark);
+        let next = AtomicU64::new(next.get());
         let stream =
             Arc::new(ConsumeStream { topic, partition, high_watermark, next, samples: Mutex::default() });
         let mut open = self.lock();
@@ -271,8 +272,10 @@ fn keep_sample(samples: &mut VecDeque<(Instant, u64)>, now: Instant, end: u64) {
     samples.push_back((now, end));
     let mut at = 1;
     while at + 1 < samples.len() {
-        let (before, after) = (samples[at - 1].0, samples[at + 1].0);
-        let (gap, age) = (after.duration_since(before), now.duration_since(after));
+        let before = samples[at - 1].0;
+        let after = samples[at + 1].0;
+        let gap = after.duration_since(before);
+        let age = now.duration_since(after);
         if gap * LAG_PRECISION <= age {
             samples.remove(at);
         } else {
@@ -306,7 +309,8 @@ mod tests {
 
     #[test]
     fn lag_of_half_a_day_is_known_within_a_sixteenth() {
-        let (began, mut samples) = (Instant::now(), VecDeque::new());
+        let began = Instant::now();
+        let mut samples = VecDeque::new();
         let seconds = 12 * 3600;
         let at = |second: u64| began + Duration::from_secs(second);
         // One record per second.

@@ -49,7 +49,8 @@ impl Broker {
         topic: &Topic,
         encoded: Bytes,
     ) -> Result<Batch, ApiError> {
-        let (effort, limits) = (Effort::to_validate(&encoded), topic.limits());
+        let effort = Effort::to_validate(&encoded);
+        let limits = topic.limits();
         let decode = move || {
             let batch = Batch::decode(encoded)?;
             batch.validate(&limits)?;
@@ -68,7 +69,8 @@ impl Broker {
         topic: &Topic,
         encoded: Bytes,
     ) -> Result<Batch, BatchError> {
-        let (effort, limits) = (Effort::to_validate(&encoded), topic.limits());
+        let effort = Effort::to_validate(&encoded);
+        let limits = topic.limits();
         self.cpu_pool.run(ctx, effort, move || Batch::decode_and_repair(encoded, &limits)).await
     }
 
@@ -306,8 +308,11 @@ impl PendingProduce {
 
 impl Pipeline {
     fn new(broker: Arc<Broker>, ctx: RequestContext) -> Self {
-        let (node, send_lock, sent) = (Arc::default(), Mutex::default(), std::sync::Mutex::default());
-        let (is_leaderless, is_searching) = (AtomicBool::new(false), AtomicBool::new(false));
+        let node = Arc::default();
+        let send_lock = Mutex::default();
+        let sent = std::sync::Mutex::default();
+        let is_leaderless = AtomicBool::new(false);
+        let is_searching = AtomicBool::new(false);
         Self { broker, ctx, node, send_lock, sent, is_leaderless, is_searching }
     }
 
@@ -487,7 +492,9 @@ mod tests {
                 self.elected_after.store(u64::MAX, Ordering::Relaxed);
                 encode_head(&Err::<(), _>(ApiError::new(Reason::NotLeader, "it has resigned")))
             } else if lane == PeerLane::Produce {
-                let (first_offset, next_offset, append_time) = (None, None, None);
+                let first_offset = None;
+                let next_offset = None;
+                let append_time = None;
                 let produced = Produced { first_offset, next_offset, append_time, duplicate: false };
                 encode_head(&Ok::<_, ()>(produced))
             } else {

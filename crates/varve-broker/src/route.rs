@@ -77,7 +77,8 @@ impl RouteChanges {
 impl<'a> Router<'a> {
     pub(crate) fn new(broker: &'a Broker, ctx: &RequestContext, target: &TopicPartition) -> Self {
         let deadline = Instant::now() + LEADER_TIMEOUT;
-        let (target, may_forward) = (target.clone(), ctx.may_forward);
+        let target = target.clone();
+        let may_forward = ctx.may_forward;
         Self { broker, target, may_forward, deadline, tried: Vec::new(), asked_at: None, changes: None }
     }
 
@@ -302,7 +303,8 @@ impl Broker {
     /// Whether other nodes have a replica of a partition too.
     #[must_use]
     pub fn has_other_replicas(&self, target: &TopicPartition) -> bool {
-        let (state, this) = (self.view.state(), self.view.this());
+        let state = self.view.state();
+        let this = self.view.this();
         let placement = target.id().and_then(|id| state.placement(id));
         placement.is_some_and(|placement| placement.hosting().any(|node| node != this))
     }
@@ -353,7 +355,9 @@ mod tests {
     #[tokio::test]
     async fn replica_without_records_does_not_hide_the_leader() {
         let cluster = TestCluster::start(1).await;
-        let (broker, leader, term) = (cluster.any(), NodeId::new(2), Term::new(5));
+        let broker = cluster.any();
+        let leader = NodeId::new(2);
+        let term = Term::new(5);
         let change = async |command| within(broker.topics.change_metadata(command)).await.unwrap();
         // A node that leads a partition, and has not begun to copy it to this one.
         change(register("node-2")).await;
@@ -388,7 +392,8 @@ mod tests {
         let leading = vec![LedPartition { partition, term: Term::new(5), settled: None, stalled: None }];
         change(Command::Report { node: damaged, leading, damaged: vec![partition] }).await;
 
-        let (ctx, mut selected) = (anyone(), Vec::new());
+        let ctx = anyone();
+        let mut selected = Vec::new();
         let mut router = Router::new(broker, &ctx, &target);
         // Each call follows a failure.
         for _ in 0..4 {
@@ -403,7 +408,8 @@ mod tests {
 
     /// A partition like `target`, whose replica on this node could not be opened.
     fn unopened(target: &TopicPartition) -> TopicPartition {
-        let (topic, id) = (&target.topic, target.id().unwrap());
+        let topic = &target.topic;
+        let id = target.id().unwrap();
         let failed = Replica::Failed(Arc::new(OpenReplicaError::FilesMissing { id }));
         let topic = topic.altered(topic.definition.clone(), topic.settings, vec![failed]);
         TopicPartition { topic: Arc::new(topic), partition: target.partition }
@@ -426,7 +432,8 @@ mod tests {
     #[tokio::test]
     async fn stopping_node_does_not_wait_for_a_leader() {
         let cluster = TestCluster::start(1).await;
-        let (broker, target) = (cluster.any(), cluster.create_leaderless_topic("events").await);
+        let broker = cluster.any();
+        let target = cluster.create_leaderless_topic("events").await;
         let mut router = Router::new(broker, &anyone(), &target);
         assert!(router.leader().now_or_never().is_none(), "it waits for an election");
         broker.shutdown.begin();

@@ -156,7 +156,8 @@ pub(crate) fn create_topic(
 /// A forwarder of the node `this`, whose connections use this network.
 pub(crate) fn forwarder_over(this: NodeId, network: impl PeerNetwork) -> Forwarder {
     let addresses = Arc::new(|_| Some(NO_ADDR.to_owned()));
-    let (entropy, this) = (Arc::new(SeededEntropy::new(1)), peer_identity(this.get()));
+    let entropy = Arc::new(SeededEntropy::new(1));
+    let this = peer_identity(this.get());
     Forwarder::new(PeerClient::new(network, entropy, this, addresses))
 }
 
@@ -182,7 +183,8 @@ impl TestCluster {
         let network = MemoryNetwork::new(Arc::new(SeededEntropy::new(1)));
         let voters: BTreeSet<NodeId> = (1..=count).map(NodeId::new).collect();
         let disks: BTreeMap<_, _> = voters.iter().map(|node| (*node, FaultyDisk::new(node.get()))).collect();
-        let (mut configs, mut tasks) = (Vec::new(), JoinSet::new());
+        let mut configs = Vec::new();
+        let mut tasks = JoinSet::new();
         let client = Arc::<TestClient>::default();
         for (node, disk) in &disks {
             configs.push(config(&network, &client, *node, disk, &voters).await);
@@ -302,7 +304,8 @@ async fn config(
     let addresses = AddressBook::new(voters.iter().copied().chain([absent]).map(known).collect());
     let identity = NodeIdentity { cluster_id: "c1".repeat(16), node_id: node, name: node.to_string() };
     let this = PeerIdentity { cluster: identity.cluster_bytes().unwrap(), node: node.get() };
-    let (tcp, entropy) = (Arc::clone(&env.network), Arc::clone(&env.entropy));
+    let tcp = Arc::clone(&env.network);
+    let entropy = Arc::clone(&env.entropy);
     let view = ClusterView {
         identity,
         metadata: within(metadata).await.unwrap(),

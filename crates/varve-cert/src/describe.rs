@@ -227,7 +227,8 @@ fn node_findings(certificate: &X509Certificate<'_>) -> Vec<Finding> {
 fn time_finding(certificate: &X509Certificate<'_>, now: SystemTime) -> Option<Finding> {
     let now = OffsetDateTime::from(now);
     let validity = certificate.validity();
-    let (from, until) = (validity.not_before.to_datetime(), validity.not_after.to_datetime());
+    let from = validity.not_before.to_datetime();
+    let until = validity.not_after.to_datetime();
     let left = until - now;
     if now < from {
         Some(Finding::NotYetValid(from.date()))

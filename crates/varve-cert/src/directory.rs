@@ -232,7 +232,8 @@ impl CertificateDir {
         authority: &Authority,
         now: SystemTime,
     ) -> Result<Option<Description>, DirectoryError> {
-        let (path, key) = (self.file(&format!("{name}.pem")), self.file(&format!("{name}-key.pem")));
+        let path = self.file(&format!("{name}.pem"));
+        let key = self.file(&format!("{name}-key.pem"));
         let unusable = |why: String| DirectoryError::Unusable { path: path.clone(), why };
         let Some(pem) = read_if_exists(&path)? else { return Ok(None) };
         let chain = certificates(&pem).map_err(|error| unusable(error.to_string()))?;

@@ -444,7 +444,8 @@ mod tests {
 
     #[test]
     fn invalid_addresses() {
-        let (long_label, long_name) = ("a".repeat(64), "a.".repeat(127) + "a");
+        let long_label = "a".repeat(64);
+        let long_name = "a.".repeat(127) + "a";
         for text in [
             "",
             "a..b",

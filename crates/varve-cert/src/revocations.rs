@@ -215,7 +215,8 @@ mod tests {
     #[test]
     fn a_list_can_be_extended_and_gets_a_new_number() {
         let authority = authority();
-        let (alice, bob) = (client(&authority, "alice"), client(&authority, "bob"));
+        let alice = client(&authority, "alice");
+        let bob = client(&authority, "bob");
         let mut list = Revocations::default();
         assert!(list.revoke(&alice, &authority, now()).unwrap());
         let first = list.sign(&authority, Validity::REVOCATIONS, now()).unwrap();
@@ -236,7 +237,8 @@ mod tests {
 
     #[test]
     fn certificates_and_lists_of_another_ca_are_rejected() {
-        let (ours, theirs) = (authority(), authority());
+        let ours = authority();
+        let theirs = authority();
         let mut list = Revocations::default();
         let refused = |result: Result<bool, RevocationError>| result.expect_err("it belongs to another CA");
         let stranger = client(&theirs, "alice");

@@ -93,7 +93,8 @@ impl TestPki {
 
     /// Replaces the revocation list by one with exactly these certificates, issued `age` ago.
     pub fn revoke(&self, files: &[&Path], age: Duration) -> PathBuf {
-        let (mut revocations, now) = (Revocations::default(), SystemTime::now());
+        let mut revocations = Revocations::default();
+        let now = SystemTime::now();
         for file in files {
             for der in certificates(&read(file).expect("the file exists")).expect("it holds certificates") {
                 revocations.revoke(&der, &self.authority, now).expect("the certificate belongs to this CA");

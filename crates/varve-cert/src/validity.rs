@@ -71,7 +71,8 @@ impl Validity {
         if (min..=max).contains(&time) {
             return Ok(Self(time));
         }
-        let (min_hours, max_days) = (min.as_secs() / HOUR.as_secs(), max.as_secs() / DAY.as_secs());
+        let min_hours = min.as_secs() / HOUR.as_secs();
+        let max_days = max.as_secs() / DAY.as_secs();
         Err(InvalidValidity { what, min_hours, max_days })
     }
 

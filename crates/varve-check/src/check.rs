@@ -41,7 +41,8 @@ impl<'a> Checker<'a> {
             let Request::Append { value } = *operation.request else { continue };
             by_value.insert(value, *operation);
             if let Outcome::Appended { offset } = *operation.outcome {
-                let (op, offset) = (operation.op, Offset::new(offset));
+                let op = operation.op;
+                let offset = Offset::new(offset);
                 if let Some(first) = by_offset.insert(offset, op) {
                     self.violations.push(Violation::SameOffset { first, second: op, offset });
                 }
@@ -76,7 +77,8 @@ impl<'a> Checker<'a> {
         for operation in operations {
             let Request::Read { session, .. } = *operation.request else { continue };
             let Outcome::Read { first_offset, values, high_watermark } = operation.outcome else { continue };
-            let (op, first) = (operation.op, Offset::new(*first_offset));
+            let op = operation.op;
+            let first = Offset::new(*first_offset);
             let high_watermark = Offset::new(*high_watermark);
             self.check_read(op, first, values, high_watermark);
             let state = sessions.entry(session).or_default();
@@ -140,7 +142,8 @@ impl<'a> Checker<'a> {
                 if let Some(earlier) = last_started
                     && operation.completed_ns < earlier.invoked_ns
                 {
-                    let (op, earlier) = (operation.op, earlier.op);
+                    let op = operation.op;
+                    let earlier = earlier.op;
                     self.violations.push(Violation::NotLinearizable { op, earlier });
                 }
             }
@@ -155,7 +158,8 @@ impl<'a> Checker<'a> {
     }
 
     fn records(&self) -> impl Iterator<Item = (Offset, u64)> + use<'a> {
-        let (log, start) = (self.log, self.log_start.get());
+        let log = self.log;
+        let start = self.log_start.get();
         log.iter().zip(start..).map(|(value, offset)| (Offset::new(offset), *value))
     }
 }

@@ -229,7 +229,9 @@ mod tests {
             };
             tls_settings(get)
         };
-        let (ca, cert, key) = ("VARVE_TLS_CA_FILE", "VARVE_TLS_CERT_FILE", "VARVE_TLS_KEY_FILE");
+        let ca = "VARVE_TLS_CA_FILE";
+        let cert = "VARVE_TLS_CERT_FILE";
+        let key = "VARVE_TLS_KEY_FILE";
         assert_eq!(settings(&[]).expect("TLS is off"), None);
         let complete = settings(&[ca, cert, key]).expect("all files are given").expect("TLS is on");
         assert_eq!(complete.files.key, PathBuf::from("value of VARVE_TLS_KEY_FILE"));

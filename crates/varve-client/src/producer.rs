@@ -229,8 +229,9 @@ impl Producer {
             return self.client.topic_metadata(&self.topic, true).await;
         };
         if is_stale && !self.is_refreshing.swap(true, Ordering::AcqRel) {
-            let (client, topic, is_refreshing) =
-                (self.client.clone(), self.topic.clone(), self.is_refreshing.clone());
+            let client = self.client.clone();
+            let topic = self.topic.clone();
+            let is_refreshing = self.is_refreshing.clone();
             varve_env::spawn_task(async move {
                 if let Err(error) = client.topic_metadata(&topic, true).await {
                     tracing::debug!(%error, %topic, "cannot refresh the partitions");

@@ -128,7 +128,8 @@ mod tests {
         let (sender, mut received) = mpsc::unbounded_channel();
         let mut readers = JoinSet::new();
         for _ in 0..PARTITIONS {
-            let (read_ahead, sender) = (Arc::clone(&read_ahead), sender.clone());
+            let read_ahead = Arc::clone(&read_ahead);
+            let sender = sender.clone();
             readers.spawn(async move {
                 let mut stream = futures::stream::iter([MIB; 2]);
                 while let Ok(Some(bytes)) = read_ahead.next(&mut stream, Duration::MAX).await {

@@ -152,7 +152,8 @@ impl Client {
     /// `USER_EXISTS`, `INVALID_REQUEST`, `CHANGE_REFUSED` if the server does not use TLS, or as for any call. If the
     /// answer was lost, the user may exist: see [`ClientError::may_have_happened`].
     pub async fn create_user(&self, name: &str, password: &str, replace: bool) -> Result<(), ClientError> {
-        let (name, password) = (name.to_owned(), password.to_owned());
+        let name = name.to_owned();
+        let password = password.to_owned();
         let request = v1::CreateUserRequest { name, password, replace };
         let call = self.call_any(replace, request, |channel, request| async move {
             cluster_service(channel).create_user(request).await
@@ -606,7 +607,8 @@ impl Client {
     pub async fn collect(&self, addr: &str) -> Result<Vec<CollectedFile>, ClientError> {
         let collect = |mut debug: DebugClient| async move {
             let mut parts = debug.collect(v1::CollectRequest {}).await?.into_inner();
-            let (mut files, mut bytes) = (Vec::<CollectedFile>::new(), 0);
+            let mut files = Vec::<CollectedFile>::new();
+            let mut bytes = 0;
             while let Some(part) = parts.message().await? {
                 bytes += part.data.len();
                 if bytes > COLLECTED_BYTES_MAX {

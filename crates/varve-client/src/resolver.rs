@@ -91,7 +91,8 @@ impl Resolver {
     }
 
     fn next_member(&self) -> Option<Arc<str>> {
-        let (members, entropy) = (self.members(), &*self.options.env.entropy);
+        let members = self.members();
+        let entropy = &*self.options.env.entropy;
         let rotation = &mut self.state().rotation;
         let in_service = rotation.next(members.in_service(), entropy);
         in_service.or_else(|| rotation.next(members.out_of_service(), entropy))
@@ -141,7 +142,8 @@ impl Resolver {
 
     /// Resolves at the next [`Resolver::mark_outdated`] for this server.
     fn until_outdated(&self, addr: &Arc<str>) -> impl Future<Output = ()> + Send + use<> {
-        let (mut outdated, addr) = (self.outdated.subscribe(), addr.clone());
+        let mut outdated = self.outdated.subscribe();
+        let addr = addr.clone();
         async move {
             while outdated.changed().await.is_ok() {
                 if outdated.borrow_and_update().as_ref() == Some(&addr) {
@@ -154,7 +156,8 @@ impl Resolver {
 
     /// Returns another member of the cluster, preferably one in service.
     pub(crate) fn another_member(&self, addr: &Arc<str>) -> Option<Arc<str>> {
-        let (members, entropy) = (self.members(), &*self.options.env.entropy);
+        let members = self.members();
+        let entropy = &*self.options.env.entropy;
         let mut others: Vec<_> = members.in_service().filter(|other| *other != addr).collect();
         if others.is_empty() {
             others = members.out_of_service().filter(|other| *other != addr).collect();
@@ -348,7 +351,8 @@ impl Resolver {
         let mut state = self.state();
         let known = self.members();
         if !known.cluster_id.is_empty() && known.cluster_id != members.cluster_id {
-            let (ours, theirs) = (&known.cluster_id, &members.cluster_id);
+            let ours = &known.cluster_id;
+            let theirs = &members.cluster_id;
             tracing::warn!(server = answered_by, ours, theirs, "server belongs to a different cluster now");
             // The client follows a seed to its new cluster, because the user has named it. The address of any other
             // server was reassigned.

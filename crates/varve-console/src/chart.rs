@@ -111,7 +111,8 @@ fn paths(points: &[(f64, Option<f64>)], span_s: f64, top: f64) -> (String, Strin
     let place = |(age, value): &(f64, f64)| {
         format!("{:.1} {:.1}", WIDTH * (1.0 - age / span_s), HEIGHT * (1.0 - value / top))
     };
-    let (mut lines, mut dots) = (String::new(), String::new());
+    let mut lines = String::new();
+    let mut dots = String::new();
     for run in known.chunk_by(|(earlier, _), (later, _)| earlier - later <= GAP_S) {
         let places: Vec<String> = run.iter().map(place).collect();
         match places.as_slice() {

@@ -56,7 +56,8 @@ impl Guard {
     /// The cookie for a correct secret.
     pub(crate) fn log_in(&self, secret: &str) -> Option<String> {
         let login = self.login.as_ref().filter(|login| is_equal(&login.secret, secret))?;
-        let (name, secret) = (login.cookie_name(), &login.secret);
+        let name = login.cookie_name();
+        let secret = &login.secret;
         Some(format!("{name}={secret}; Path=/; HttpOnly; SameSite=Strict"))
     }
 
@@ -153,7 +154,8 @@ mod tests {
 
     #[test]
     fn only_names_of_this_machine_are_accepted() {
-        let (user, open) = (guard(), Guard::for_everyone().expect("random numbers"));
+        let user = guard();
+        let open = Guard::for_everyone().expect("random numbers");
         let check = |guard: &Guard, host| guard.check_origin(&headers(&[("host", host)]), false);
         for host in ["127.0.0.1:8404", "localhost:8404"] {
             assert_eq!(check(&user, host), Ok(()), "{host}");

@@ -26,7 +26,8 @@ fn find_owner(peer: SocketAddr, local: SocketAddr) -> Option<u32> {
 
 /// Finds the user id of the socket at `peer` in a table of the kernel (proc_pid_net(5)).
 fn owner(sockets: &str, peer: SocketAddr, local: SocketAddr) -> Option<u32> {
-    let (peer, local) = (entry(peer), entry(local));
+    let peer = entry(peer);
+    let local = entry(local);
     sockets.lines().find_map(|line| {
         let fields: Vec<&str> = line.split_whitespace().collect();
         if fields.get(1) != Some(&peer.as_str()) || fields.get(2) != Some(&local.as_str()) {

@@ -164,7 +164,8 @@ impl Search {
         from: Start,
         partitions: usize,
     ) -> Result<PartitionRecords, ClientError> {
-        let (start, mut from) = (Instant::now(), from);
+        let start = Instant::now();
+        let mut from = from;
         let window = if self.has_filter() { WINDOW_MAX } else { RECORDS_MAX as u64 };
         let mut part = PartitionRecords { partition, ..PartitionRecords::default() };
         while !part.is_end && !part.is_full(start, partitions) {

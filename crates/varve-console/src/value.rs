@@ -145,7 +145,8 @@ impl<'a> JsonParser<'a> {
     fn members(&mut self, depth: usize, end: char, noun: &str) -> Option<Markup> {
         let start = if end == '}' { "{" } else { "[" };
         self.take(start)?;
-        let (mut members, mut count) = (String::new(), 0);
+        let mut members = String::new();
+        let mut count = 0;
         while !self.rest.starts_with(end) {
             if count > 0 {
                 self.take(",")?;

@@ -145,7 +145,8 @@ pub(crate) struct Visible<'a>(pub(crate) &'a str);
 
 impl Render for Visible<'_> {
     fn render_to(&self, out: &mut String) {
-        let (mut rest, mut colored) = (self.0, 0);
+        let mut rest = self.0;
+        let mut colored = 0;
         while !rest.is_empty() {
             let plain = rest.find(is_invisible).unwrap_or(rest.len());
             rest[..plain].render_to(out);

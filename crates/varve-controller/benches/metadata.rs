@@ -31,9 +31,12 @@ fn create(topic: &str, partitions: usize) -> Command {
 
 fn join(metadata: &mut Metadata, node: u64) {
     let addr = format!("n{node}:7171");
-    let (rpc_addr, gossip_addr, rack) = (addr.clone(), addr, format!("r{}", node % 4));
+    let rpc_addr = addr.clone();
+    let gossip_addr = addr;
+    let rack = format!("r{}", node % 4);
     let name = format!("n{node}");
-    let (feature_level, replaces) = (FeatureLevel::SUPPORTED, None);
+    let feature_level = FeatureLevel::SUPPORTED;
+    let replaces = None;
     let join = Command::RegisterNode { name, rpc_addr, gossip_addr, rack, feature_level, replaces };
     metadata.apply(&join).unwrap();
 }
@@ -85,7 +88,8 @@ fn create_a_topic(bencher: Bencher, nodes: u64) {
 
 #[divan::bench(args = NODES)]
 fn plan_without_changes(bencher: Bencher, nodes: u64) {
-    let (metadata, live) = (full_cluster(nodes), all_alive(nodes));
+    let metadata = full_cluster(nodes);
+    let live = all_alive(nodes);
     assert_eq!(plan(&metadata, &live, &BTreeSet::new()), []);
     bencher.bench_local(|| plan(&metadata, &live, &BTreeSet::new()));
 }
@@ -101,7 +105,8 @@ fn plan_with_a_new_node(bencher: Bencher, nodes: u64) {
 
 #[divan::bench(args = NODES)]
 fn health(bencher: Bencher, nodes: u64) {
-    let (metadata, live) = (full_cluster(nodes), all_alive(nodes));
+    let metadata = full_cluster(nodes);
+    let live = all_alive(nodes);
     bencher.bench_local(|| metadata.health(&live));
 }
 

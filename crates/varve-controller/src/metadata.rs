@@ -165,7 +165,8 @@ impl Metadata {
     /// # Errors
     /// [`MetadataError::LevelTooLow`] while some node runs an older version.
     pub fn admit(&self, command: &Command) -> Result<(), MetadataError> {
-        let (needed, cluster) = (command.feature_level(), self.feature_level);
+        let needed = command.feature_level();
+        let cluster = self.feature_level;
         if needed <= cluster { Ok(()) } else { Err(MetadataError::LevelTooLow { needed, cluster }) }
     }
 

@@ -193,7 +193,8 @@ mod tests {
 
     #[test]
     fn a_user_is_only_replaced_on_request() {
-        let (mut users, secret) = (Users::default(), Secret::new("s"));
+        let mut users = Users::default();
+        let secret = Secret::new("s");
         users.set("alice", &user("a"), false, &secret).unwrap();
         let refused = users.set("alice", &user("b"), false, &secret);
         assert_eq!(refused, Err(MetadataError::UserExists("alice".to_owned())));
@@ -216,7 +217,8 @@ mod tests {
 
     #[test]
     fn names_secrets_and_users_are_bounded() {
-        let (mut users, secret) = (Users::default(), Secret::new("s"));
+        let mut users = Users::default();
+        let secret = Secret::new("s");
         let long = "x".repeat(USER_NAME_BYTES_MAX + 1);
         for name in ["", "a\0b", &long] {
             let refused = users.set(name, &user("a"), false, &secret);

@@ -123,7 +123,8 @@ impl VoterSelection<'_> {
     /// Returns the voter to remove: a dead or new one, or one in a rack with many voters.
     fn worst_voter(&self, voters: &BTreeSet<NodeId>) -> Option<NodeId> {
         voters.iter().copied().max_by_key(|id| {
-            let (is_new, is_down) = (!self.current.contains(id), !self.liveness.is_alive(*id));
+            let is_new = !self.current.contains(id);
+            let is_down = !self.liveness.is_alive(*id);
             let in_rack = self.in_rack(*id, voters);
             (self.liveness.is_absent(*id), is_new, is_down, in_rack, *id != self.leader, *id)
         })

@@ -284,7 +284,8 @@ mod tests {
 
     #[tokio::test]
     async fn writes_of_tasks_that_are_ready_together_are_sent_together() {
-        let (recorder, (sender, messages)) = (Recorder::default(), unbounded());
+        let recorder = Recorder::default();
+        let (sender, messages) = unbounded();
         drop(tokio::spawn(connection(BatchedWrites::new(recorder.clone(), 100), messages)));
         for round in 1..=2 {
             send_each(sender.clone(), vec![b"c".to_vec(), b"b".to_vec(), b"a".to_vec()]);
@@ -351,7 +352,8 @@ mod tests {
 
     #[tokio::test]
     async fn large_writes_are_sent_at_once_and_in_order() {
-        let (recorder, (sender, messages)) = (Recorder::default(), unbounded());
+        let recorder = Recorder::default();
+        let (sender, messages) = unbounded();
         for len in [10, 200, 20] {
             sender.unbounded_send(vec![b'x'; len]).unwrap();
         }

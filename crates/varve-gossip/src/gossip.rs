@@ -115,7 +115,9 @@ impl Gossip {
         tasks.spawn(until_stopped(&stop, joiner.run()).boxed());
         let check_keys = Arc::new(Notify::new());
         if let Some(file) = config.key_file.clone() {
-            let (serf, detector, check_requested) = (serf.clone(), key_mismatches, check_keys.clone());
+            let serf = serf.clone();
+            let detector = key_mismatches;
+            let check_requested = check_keys.clone();
             let reloader = KeyReloader { file, in_use: config.keys.clone(), serf, detector, check_requested };
             tasks.spawn(until_stopped(&stop, reloader.run()).boxed());
         }
@@ -273,7 +275,8 @@ impl Drop for Gossip {
     fn drop(&mut self) {
         // Serf's tasks keep each other and the sockets alive until they are stopped. Our tasks must drain its
         // events until then.
-        let (serf, tasks) = (self.serf.clone(), self.take_tasks());
+        let serf = self.serf.clone();
+        let tasks = self.take_tasks();
         self.runtime.spawn(async move {
             serf.shutdown().await.ok();
             drop(tasks);

@@ -91,9 +91,11 @@ mod tests {
 
     #[test]
     fn the_time_of_a_status_is_when_it_was_first_seen() {
-        let (table, started) = (MemberTable::new(), Instant::now());
+        let table = MemberTable::new();
+        let started = Instant::now();
         let update = |seconds, status| {
-            let (name, gossip_addr) = ("a".to_owned(), "10.0.0.1:8401".parse().unwrap());
+            let name = "a".to_owned();
+            let gossip_addr = "10.0.0.1:8401".parse().unwrap();
             let status_since = started + Duration::from_secs(seconds);
             table.update(vec![Member { name, gossip_addr, tags: Tags::new(), status, status_since }]);
             table.members()[0].status_since.duration_since(started).as_secs()

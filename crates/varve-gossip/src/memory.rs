@@ -42,7 +42,8 @@ impl MemoryNetwork {
     /// Adds a member, or restarts a stopped one, possibly at another address. All others see it immediately.
     pub fn join(&self, name: impl Into<String>, gossip_addr: SocketAddr, tags: Tags) -> MemoryMembership {
         let name = name.into();
-        let (status, status_since) = (MemberStatus::Alive, Instant::now());
+        let status = MemberStatus::Alive;
+        let status_since = Instant::now();
         let member = Member { name: name.clone(), gossip_addr, tags, status, status_since };
         let mut nodes = self.lock();
         let group = nodes.get(&name).map_or(0, |node| node.group);

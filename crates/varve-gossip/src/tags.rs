@@ -44,7 +44,8 @@ impl Tags {
     /// If the key is empty or starts with a NUL character, or the tags would exceed [`TAGS_BYTES_MAX`]. The
     /// tags are unchanged then.
     pub fn insert(&mut self, key: impl Into<String>, value: impl Into<String>) -> Result<(), TagsError> {
-        let (key, value) = (key.into(), value.into());
+        let key = key.into();
+        let value = value.into();
         if key.is_empty() || key.starts_with(DEPARTURE_KEY) {
             return Err(TagsError::BadKey);
         }

@@ -74,7 +74,8 @@ fn range(
         });
         let partitions = topics[topic];
         // The first members get one partition more if the partitions cannot be divided evenly.
-        let (share, rest) = (partitions.len() / subscribers.len(), partitions.len() % subscribers.len());
+        let share = partitions.len() / subscribers.len();
+        let rest = partitions.len() % subscribers.len();
         let mut partitions = partitions.iter();
         for (position, index) in subscribers.into_iter().enumerate() {
             owned[index].extend(partitions.by_ref().take(share + usize::from(position < rest)));

@@ -208,7 +208,8 @@ impl Group {
             None => {}
         }
         if offsets.iter().any(|offset| offset.metadata.len() > OFFSET_METADATA_BYTES_MAX) {
-            let (what, max) = ("the length of an offset's metadata", OFFSET_METADATA_BYTES_MAX);
+            let what = "the length of an offset's metadata";
+            let max = OFFSET_METADATA_BYTES_MAX;
             return Err(ConsumerGroupError::LimitReached { what, max });
         }
         Ok(())

@@ -281,7 +281,8 @@ impl Groups {
         subject: Option<&Arc<str>>,
     ) -> Result<(), ConsumerGroupError> {
         if name.is_empty() || name.len() > GROUP_NAME_BYTES_MAX {
-            let (what, max) = ("the length of the group's name", GROUP_NAME_BYTES_MAX);
+            let what = "the length of the group's name";
+            let max = GROUP_NAME_BYTES_MAX;
             return Err(ConsumerGroupError::LimitReached { what, max });
         }
         self.check_size(name, subject, 0, 0)

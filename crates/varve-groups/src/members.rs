@@ -291,7 +291,8 @@ impl Members {
             }
             Some(member) if *epoch == member.previous_epoch => Ok(HeartbeatEpoch::Previous),
             Some(member) => {
-                let (member, current) = (id.to_string(), member.epoch);
+                let current = member.epoch;
+                let member = id.to_string();
                 Err(ConsumerGroupError::StaleEpoch { member, epoch: *epoch, current })
             }
             None if *epoch == 0 && subscription.is_some() => Ok(HeartbeatEpoch::Current { confirmed: None }),

@@ -56,7 +56,8 @@ fn struct_code(code: &mut String, api: &Api, name: &str, fields: &[Field]) -> st
     write!(code, "\n#[derive({derive})]\npub struct {name} {{\n")?;
     for field in fields {
         if let Some(versions) = &field.versions {
-            let (first, last) = (versions.start(), versions.end());
+            let first = versions.start();
+            let last = versions.end();
             match *last {
                 i16::MAX => writeln!(code, "    /// Since version {first}.")?,
                 _ if first == last => writeln!(code, "    /// Only in version {first}.")?,
@@ -100,7 +101,8 @@ fn struct_code(code: &mut String, api: &Api, name: &str, fields: &[Field]) -> st
     } else {
         writeln!(code, "        let mut tags = to.tags();")?;
         for field in tagged {
-            let (name, tag) = (&field.name, field.tag.expect("tagged"));
+            let name = &field.name;
+            let tag = field.tag.expect("tagged");
             writeln!(
                 code,
                 "        if {} {{\n            tags.push({tag}, &self.{name});\n        }}",

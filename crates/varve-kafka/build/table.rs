@@ -107,7 +107,8 @@ impl Api {
 impl Field {
     fn parse<'a>(name: String, mut words: impl Iterator<Item = &'a str>) -> Self {
         let kind = words.next().expect("a type");
-        let (array, kind) = (kind.starts_with("[]"), kind.trim_start_matches("[]").to_owned());
+        let array = kind.starts_with("[]");
+        let kind = kind.trim_start_matches("[]").to_owned();
         let mut field = Self { name, array, kind, versions: None, nullable: None, tag: None, default: None };
         for word in words {
             match option(word) {

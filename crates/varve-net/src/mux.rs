@@ -109,7 +109,8 @@ impl Mux {
     ) -> io::Result<Self> {
         let local_addr = listener.local_addr()?;
         let (sender, ready) = mpsc::channel(READY_MAX);
-        let (close, stats) = (CancellationToken::new(), ConnectionStats::default());
+        let close = CancellationToken::new();
+        let stats = ConnectionStats::default();
         let acceptor = Arc::new(Acceptor {
             limits,
             tls,
@@ -286,7 +287,9 @@ struct Pending {
 
 impl Pending {
     fn new(max: usize, stats: ConnectionStats) -> Self {
-        let (tasks, by_age, eviction_log) = (JoinSet::new(), VecDeque::new(), LogLimiter::default());
+        let tasks = JoinSet::new();
+        let by_age = VecDeque::new();
+        let eviction_log = LogLimiter::default();
         Self { max: max.max(1), tasks, by_age, eviction_log, stats }
     }
 

@@ -120,7 +120,8 @@ impl<S: StateMachine> CommandLog<S> {
             return Err(damaged(damage));
         }
         let (publish, state) = watch::channel(Arc::new(initial.clone()));
-        let (responses, unsupported) = (Responses::new(), Arc::new(OnceLock::new()));
+        let responses = Responses::new();
+        let unsupported = Arc::new(OnceLock::new());
         let commands =
             CommandApplier::new(initial, publish, Arc::clone(&responses), Arc::clone(&unsupported), settings);
         let started =

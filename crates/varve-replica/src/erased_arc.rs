@@ -65,7 +65,8 @@ mod tests {
 
     #[test]
     fn clones_share_the_value() {
-        let (value, other) = (ErasedArc::new(vec![1, 2]), ErasedArc::new(vec![1, 2]));
+        let value = ErasedArc::new(vec![1, 2]);
+        let other = ErasedArc::new(vec![1, 2]);
         let clone = value.clone();
         assert_eq!((&*clone, format!("{clone:?}")), (&vec![1, 2], "[1, 2]".to_owned()));
         assert!(clone.ptr_eq(&value));

@@ -83,7 +83,8 @@ impl Listener {
     /// Accepts connections until the port is closed. While the node stops, new clients only get probes and metrics, but
     /// other nodes are still served: requests in progress may need them.
     pub(crate) async fn run(mut self) {
-        let (mut peers, mut accepted) = (PeerTasks::default(), 0_u32);
+        let mut peers = PeerTasks::default();
+        let mut accepted = 0_u32;
         while let Some(Incoming { mut connection, protocol, .. }) = self.mux.next().await {
             let mut caller = match &self.security {
                 Some(security) => Caller::of(&connection, &security.peer_rule),

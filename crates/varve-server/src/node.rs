@@ -98,7 +98,8 @@ impl Node {
     }
 
     async fn start_steps(env: Env, config: NodeConfig) -> Result<Self, StartError> {
-        let (mut tasks, failure) = (JoinSet::new(), FailureSignal::default());
+        let mut tasks = JoinSet::new();
+        let failure = FailureSignal::default();
         let security = check_config(&env, &config, &mut tasks).await?;
         let storage = open_storage(&env, &config, &failure).await?;
         let saved = read_node_file(&env, &storage, &config).await?;
@@ -113,7 +114,8 @@ impl Node {
         if let Some(file) = &saved {
             let others = file.peers.iter().map(|peer| peer.rpc_addr.clone()).collect();
             // Before gossip tells the other nodes this address, and while the gate answers without the node's id.
-            let (own_addr, data_dir) = (&front.advertise_addr, &config.data_dir);
+            let own_addr = &front.advertise_addr;
+            let data_dir = &config.data_dir;
             let checked = cluster::check_identity(&*client, &file.identity, own_addr, others, data_dir).await;
             refuse_copy(&env, &storage, checked).await?;
         }
@@ -159,8 +161,11 @@ impl Node {
         // This also announces the node by gossip. The others connect to it as soon as they see it.
         tasks.spawn(cluster::run(view.clone(), env.clone(), storage.clone(), config.replacement_delay));
         tasks.spawn({
-            let (env, storage, view, client, recovery) =
-                (env.clone(), storage.clone(), view.clone(), Arc::clone(&client), recovery.clone());
+            let env = env.clone();
+            let storage = storage.clone();
+            let view = view.clone();
+            let client = Arc::clone(&client);
+            let recovery = recovery.clone();
             watch_metadata(env, storage, view, client, config.timing, recovery, failure.clone()).boxed()
         });
         let registered = tokio::select! {
@@ -316,10 +321,12 @@ impl FrontEnd {
             (tls.clone(), is_node)
         });
         let mux = Mux::start(port, config.listener, tls).map_err(failed)?;
-        let (rpc_addr, close_connections) = (mux.local_addr(), mux.close_token());
+        let rpc_addr = mux.local_addr();
+        let close_connections = mux.close_token();
 
-        let (health, space, ops_connections) =
-            (NodeHealth::default(), SpaceWatch::default(), OpsConnections::default());
+        let health = NodeHealth::default();
+        let space = SpaceWatch::default();
+        let ops_connections = OpsConnections::default();
         let metrics = RpcMetrics::new(&env.telemetry, config.slow_request, kafka::methods());
         let sources = StartupSources {
             build: config.build,
@@ -335,7 +342,8 @@ impl FrontEnd {
         if env.telemetry.exposition().is_some() {
             tasks.spawn(space.clone().run(env.clone(), storage.clone()).boxed());
         }
-        let (responses, shutdown) = (MemoryBudget::new(UNREAD_RESPONSE_BYTES_MAX), Shutdown::default());
+        let responses = MemoryBudget::new(UNREAD_RESPONSE_BYTES_MAX);
+        let shutdown = Shutdown::default();
         let pages = Pages {
             health: health.clone(),
             cluster_id: Arc::default(),
@@ -357,7 +365,8 @@ impl FrontEnd {
         let advertise_addr = config.advertise_addr.clone().unwrap_or_else(|| rpc_addr.to_string());
         let (gate, init_requests) = StartupGate::new(always_available, advertise_addr.clone());
         let grpc = GrpcServer::new(gate.clone(), security, metrics.clone(), pages.clone());
-        let (peers, kafka) = (PeerEndpoint::default(), KafkaEndpoint::default());
+        let peers = PeerEndpoint::default();
+        let kafka = KafkaEndpoint::default();
         let listener = Listener {
             mux,
             grpc: grpc.clone(),
@@ -465,7 +474,8 @@ async fn open_security(
 /// Refuses to start a new node in the parent of data directories, which is probably a mistake: it would create an empty
 /// cluster, or replace the node whose data are there.
 async fn check_data_dir(env: &Env, config: &NodeConfig) -> Result<(), StartError> {
-    let (disk, dir) = (Arc::clone(&env.disk), config.data_dir.clone());
+    let disk = Arc::clone(&env.disk);
+    let dir = config.data_dir.clone();
     let nested = env.blocking.run(move || nested_data_dirs(&*disk, &dir)).await;
     match nested.into_iter().next() {
         Some(nested) => Err(StartError::ParentOfDataDir { dir: config.data_dir.clone(), nested }),
@@ -478,7 +488,9 @@ async fn open_storage(
     config: &NodeConfig,
     failure: &FailureSignal,
 ) -> Result<Storage, StartError> {
-    let (open_env, dir, settings) = (env.clone(), config.data_dir.clone(), config.storage.clone());
+    let open_env = env.clone();
+    let dir = config.data_dir.clone();
+    let settings = config.storage.clone();
     let storage = env.blocking.run(move || Storage::open(&open_env, &dir, settings)).await?;
     let failure = failure.clone();
     storage.on_stopped(Box::new(move |reason| failure.report(FatalError::Storage(reason))));
@@ -498,7 +510,8 @@ async fn read_node_file(
         let registered = &file.identity.name;
         // The other nodes would reject the certificate, because they know the node by its former name.
         if *registered != config.node_name && config.security.is_some() {
-            let (name, registered) = (config.node_name.clone(), registered.clone());
+            let name = config.node_name.clone();
+            let registered = registered.clone();
             return Err(StartError::NameChanged { dir: dir(), registered, name });
         }
         if config.bootstrap {
@@ -584,7 +597,8 @@ async fn join_or_create_cluster(
     } else {
         cluster::join_or_create(members, client, this_node, entropy, &mut init_requests).await?
     };
-    let (storage, bytes) = (storage.clone(), file.encode());
+    let storage = storage.clone();
+    let bytes = file.encode();
     env.blocking.run(move || storage.set_node_file(bytes)).await?;
     let identity = &file.identity;
     match identity.node_id {
@@ -619,7 +633,8 @@ fn connect_peers(
     let cluster = cluster.ok_or_else(|| StartError::IdentityUnknown { dir: config.data_dir.clone() })?;
     let this = PeerIdentity { cluster, node: identity.node_id.get() };
     let registry = front.pages.nodes.clone();
-    let (network, entropy) = (Arc::clone(&env.network), Arc::clone(&env.entropy));
+    let network = Arc::clone(&env.network);
+    let entropy = Arc::clone(&env.entropy);
     let peer_client = match security {
         Some(Security { tls, peer_rule, .. }) => {
             let check = registry.check_server(peer_rule.clone());

@@ -61,7 +61,8 @@ fn main() -> ExitCode {
 }
 
 fn run_one_node(args: &Args, sync: SyncMode) -> bool {
-    let (mut acknowledged, mut failed) = (0, 0);
+    let mut acknowledged = 0;
+    let mut failed = 0;
     for seed in args.start..args.start.saturating_add(args.seeds) {
         let report = one_node::run(seed, sync);
         acknowledged += report.acknowledged;

@@ -70,10 +70,12 @@ fn exit(code: i32, home: &Path) -> ! {
 /// Reports a violation and ends the process if simulated time stops. A task in a busy loop prevents time from
 /// advancing, so a limit in simulated time would never end the run.
 fn start_watchdog(seed: u64, progress: Progress, args: &Args, home: PathBuf) {
-    let (stalled_after, as_json) = (args.stalled_after, args.json);
+    let stalled_after = args.stalled_after;
+    let as_json = args.json;
     thread::spawn(move || {
         // The clocks of this process are stopped as well, so the watchdog counts its checks.
-        let (mut seen, mut checks) = (progress.simulated_ms(), 0);
+        let mut seen = progress.simulated_ms();
+        let mut checks = 0;
         while checks < stalled_after {
             thread::sleep(CHECK_INTERVAL);
             let now = progress.simulated_ms();
@@ -139,7 +141,9 @@ fn print_summary(args: &Args, summary: &Summary, took: Duration) {
     for seed in failed {
         println!("repeat with: cargo run -p varve-sim --release --{no_sync} --seed {seed} --trace");
     }
-    let (seeds, simulated_s, took_s) = (args.seeds, simulated_ms / 1000, took.as_secs());
+    let seeds = args.seeds;
+    let simulated_s = simulated_ms / 1000;
+    let took_s = took.as_secs();
     println!("{seeds} seeds, {simulated_s} simulated s in {took_s} s: {totals}; {} failed", failed.len());
 }
 

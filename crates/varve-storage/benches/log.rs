@@ -57,7 +57,8 @@ fn bulk(dir: &Path) {
     let storage = bench_dir.storage();
     let log = storage.create_partition(PARTITION, PartitionConfig::default()).expect("a new partition");
     let body = batch(MIB).into_bytes();
-    let (mut bare, mut ours) = (Vec::new(), Vec::new());
+    let mut bare = Vec::new();
+    let mut ours = Vec::new();
     for round in 0..ROUNDS {
         bare.push(bare_bulk(&bench_dir.path.join(format!("bare-{round}")), &body, APPENDS));
         let begun = Instant::now();
@@ -76,7 +77,8 @@ fn bulk(dir: &Path) {
         log.purge(last);
     }
     let rate = |time: Duration| (APPENDS * MIB) as f64 / MIB as f64 / time.as_secs_f64();
-    let (bare, ours) = (median(bare), median(ours));
+    let bare = median(bare);
+    let ours = median(ours);
     println!(
         "bulk: 1 MiB appends, a sync each 8 MiB: {:.0} MiB/s; baseline {:.0} MiB/s; {:.0} % (target: at least 80 %)",
         rate(ours),
@@ -113,7 +115,9 @@ fn single(dir: &Path) {
     let written = File::create(bench_dir.path.join("bare-written")).expect("a file");
     written.write_all_at(&vec![1; ROUNDS * APPENDS * KIB * 2], 0).expect("a write");
     written.sync_all().expect("a sync");
-    let (mut bare_grown, mut bare_written, mut ours) = (Vec::new(), Vec::new(), Vec::new());
+    let mut bare_grown = Vec::new();
+    let mut bare_written = Vec::new();
+    let mut ours = Vec::new();
     for round in 0..ROUNDS {
         for n in 0..APPENDS {
             let position = ((round * APPENDS + n) * body.len()) as u64;
@@ -128,7 +132,9 @@ fn single(dir: &Path) {
             ours.push(timed(|| append_and_wait(&log, batch)));
         }
     }
-    let (grown, written, ours) = (median(bare_grown), median(bare_written), median(ours));
+    let grown = median(bare_grown);
+    let written = median(bare_written);
+    let ours = median(ours);
     println!(
         "single: a 1 KiB append acknowledged after its sync: {ours:.0?}; baseline, growing file: {grown:.0?} ({:.2} x); \
          baseline, overwriting blocks: {written:.0?} ({:.2} x) (target: at most 1.3 x)",
@@ -157,12 +163,14 @@ fn many(dir: &Path) {
     let log = storage.create_partition(PARTITION, PartitionConfig::default()).expect("a new partition");
     let rates: [(&str, Rate); 2] = [("tasks", tasks), ("threads", appenders)];
     for (what, rate) in rates {
-        let (mut one, mut all) = (Vec::new(), Vec::new());
+        let mut one = Vec::new();
+        let mut all = Vec::new();
         for _ in 0..ROUNDS {
             one.push(rate(&log, 1, TIME));
             all.push(rate(&log, APPENDERS, TIME));
         }
-        let (one, all) = (median(one), median(all));
+        let one = median(one);
+        let all = median(all);
         println!(
             "many: 64 appenders of 1 KiB as {what}: {all:.0}/s; one: {one:.0}/s; {:.1} x (target: at least 20 x)",
             all / one
@@ -199,7 +207,8 @@ fn appenders(log: &PartitionLog, count: usize, time: Duration) -> f64 {
     let appended: usize = thread::scope(|scope| {
         let threads: Vec<_> = (0..count)
             .map(|_| {
-                let (body, order) = (&body, &order);
+                let body = &body;
+                let order = &order;
                 scope.spawn(move || {
                     let mut appended = 0;
                     let (sender, answer) = mpsc::channel();
@@ -263,7 +272,8 @@ fn bare_read(dir: &Path) {
 
 /// Reads the whole log in pieces of 1 MiB. Returns the size of its batches.
 fn read_all(log: &PartitionLog) -> usize {
-    let (mut next, mut bytes) = (Offset::new(0), 0);
+    let mut next = Offset::new(0);
+    let mut bytes = 0;
     loop {
         let batches = log.read(next, Offset::MAX, MIB).expect("a read");
         let Some(last) = batches.last() else { return bytes };
@@ -282,7 +292,8 @@ fn open(dir: &Path, gib: usize) {
     // The last segment contains small batches, which are typical.
     fill(&log, 100 * MIB, 4 * KIB);
     let segments = log.segments();
-    let (count, last_mib) = (segments.len(), segments.last().map_or(0, |last| last.size_bytes / MIB as u64));
+    let count = segments.len();
+    let last_mib = segments.last().map_or(0, |last| last.size_bytes / MIB as u64);
     // Simulate a kill: without `Storage::close`, there is no checkpoint of a clean shutdown.
     drop(log);
     drop(storage);

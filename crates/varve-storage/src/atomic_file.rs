@@ -161,7 +161,9 @@ fn header(kind: AtomicFileKind, content: &[u8]) -> [u8; ATOMIC_HEADER_BYTES] {
 fn check(mut bytes: Bytes, kind: AtomicFileKind) -> Result<Bytes, AtomicFileError> {
     let header = bytes.split_to(ATOMIC_HEADER_BYTES);
     let mut fields = &header[MAGIC.len()..];
-    let (version, crc, len) = (fields.get_u32_le(), fields.get_u32_le(), fields.get_u64_le());
+    let version = fields.get_u32_le();
+    let crc = fields.get_u32_le();
+    let len = fields.get_u64_le();
     if &header[..MAGIC.len()] != MAGIC || crc != checksum(&header, &bytes) || len != bytes.len() as u64 {
         return Err(AtomicFileError::Damaged("the checksum of the file is wrong"));
     }

@@ -167,8 +167,11 @@ impl FrameHeader {
         if fields.get_u32_le() != salt.header_crc(bytes) {
             return Err(FrameFault::HeaderChecksum);
         }
-        let (body_len, body_crc) = (fields.get_u32_le(), fields.get_u32_le());
-        let (code, flags, reserved) = (fields.get_u8(), fields.get_u8(), fields.get_u16_le());
+        let body_len = fields.get_u32_le();
+        let body_crc = fields.get_u32_le();
+        let code = fields.get_u8();
+        let flags = fields.get_u8();
+        let reserved = fields.get_u16_le();
         let kind = FrameKind::from_code(code).ok_or(FrameFault::UnknownKind(code))?;
         let header = Self {
             kind,

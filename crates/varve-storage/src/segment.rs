@@ -235,7 +235,8 @@ mod tests {
         let segment = |incarnation| {
             Segment::new(Path::new("d"), SegmentHeader { incarnation, ..SegmentHeader::default() })
         };
-        let (removed, created) = (segment(7), segment(8));
+        let removed = segment(7);
+        let created = segment(8);
         assert_eq!(removed.path, created.path);
         assert_ne!(removed.key(), created.key());
     }

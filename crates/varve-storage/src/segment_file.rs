@@ -208,8 +208,10 @@ fn rebuild_index(
     let file = open_for_reading(shared, segment)?;
     let salt = Salt::new(header.incarnation);
     let mut window = Window::new(&*file, slot.end);
-    let (mut index, mut is_complete) = (SparseIndex::default(), true);
-    let (mut position, mut time_before) = (header.first_position, header.last_append_time);
+    let mut index = SparseIndex::default();
+    let mut is_complete = true;
+    let mut position = header.first_position;
+    let mut time_before = header.last_append_time;
     let mut next_index = header.first_index;
     while next_index < slot.next_index && position < slot.end {
         let frame = match read_header(&mut window, salt, position).map_err(failed)? {

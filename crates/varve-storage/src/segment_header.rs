@@ -95,8 +95,9 @@ impl SegmentHeader {
         }
         let incarnation = fields.get_u64_le();
         let partition = PartitionId::new(fields.get_u64_le());
-        let (sequence, previous_sequence, previous_end) =
-            (fields.get_u64_le(), fields.get_u64_le(), fields.get_u64_le());
+        let sequence = fields.get_u64_le();
+        let previous_sequence = fields.get_u64_le();
+        let previous_end = fields.get_u64_le();
         let first_index = Index::new(fields.get_u64_le());
         let flags = fields.get_u32_le();
         let _reserved = fields.get_u32_le();

@@ -149,7 +149,8 @@ impl SparseIndex {
 
     fn is_sorted(&self) -> bool {
         self.points.windows(2).all(|pair| {
-            let (a, b) = (&pair[0], &pair[1]);
+            let a = &pair[0];
+            let b = &pair[1];
             a.index < b.index
                 && a.base_offset <= b.base_offset
                 && a.time_before <= b.time_before

@@ -195,7 +195,8 @@ impl Storage {
     /// If there is no node file, or a file operation fails.
     pub fn set_node_file_aside(&self) -> Result<(), OpenError> {
         self.check_open()?;
-        let (disk, path) = (&*self.0.shared.disk, self.0.shared.dir.join(NODE_FILE));
+        let disk = &*self.0.shared.disk;
+        let path = self.0.shared.dir.join(NODE_FILE);
         let mut node = lock(&self.0.node);
         let aside = with_suffix(&path, REFUSED_SUFFIX);
         disk.rename(&path, &aside).map_err(|e| FileError::new("rename", &path, e))?;
@@ -310,7 +311,8 @@ impl Storage {
     /// If it does not exist, or a file operation fails.
     pub fn quarantine_partition(&self, id: PartitionId) -> Result<PathBuf, OpenError> {
         self.check_open()?;
-        let (disk, dir) = (&*self.0.shared.disk, self.partition_dir(id));
+        let disk = &*self.0.shared.disk;
+        let dir = self.partition_dir(id);
         let reserved = self.0.logs.reserve(id);
         if !self.partition_exists(id)? {
             return Err(OpenError::NoSuchPartition { id });
@@ -459,7 +461,8 @@ impl Storage {
 
     /// Removes what an earlier removal has left, if it failed after it had renamed the directory.
     fn finish_earlier_removal(&self, id: PartitionId) -> Result<(), FileError> {
-        let (disk, removed) = (&*self.0.shared.disk, with_suffix(&self.partition_dir(id), REMOVED_SUFFIX));
+        let disk = &*self.0.shared.disk;
+        let removed = with_suffix(&self.partition_dir(id), REMOVED_SUFFIX);
         if exists(disk, &removed)? {
             disk.remove_dir_all(&removed).map_err(|e| FileError::new("remove", &removed, e))?;
         }
@@ -468,7 +471,8 @@ impl Storage {
 
     /// Closes the log of an existing partition, and durably removes its directory.
     fn remove_directory(&self, reserved: &Reservation<'_>) -> Result<(), OpenError> {
-        let (shared, id) = (&self.0.shared, reserved.id());
+        let shared = &self.0.shared;
+        let id = reserved.id();
         let dir = self.partition_dir(id);
         let removed = with_suffix(&dir, REMOVED_SUFFIX);
         let log = close_log(reserved, Op::CloseWithoutCheckpoint);
@@ -509,7 +513,8 @@ impl Storage {
         reserved: Reservation<'_>,
         config: PartitionConfig,
     ) -> Result<PartitionLog, OpenError> {
-        let (shared, id) = (&self.0.shared, reserved.id());
+        let shared = &self.0.shared;
+        let id = reserved.id();
         let dir = self.partition_dir(id);
         if reserved.is_open() {
             return Err(OpenError::PartitionOpen { id });

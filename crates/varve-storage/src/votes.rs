@@ -364,7 +364,9 @@ impl VoteFileContent {
             }
         };
         let salt = Salt::new(header.incarnation);
-        let (mut votes, mut is_valid, mut next_index) = (BTreeMap::new(), true, Index::new(0));
+        let mut votes = BTreeMap::new();
+        let mut is_valid = true;
+        let mut next_index = Index::new(0);
         let mut visit = |frame: &FrameHeader, _: u64, body: &Bytes| {
             is_valid &= decode(body.clone(), &mut votes);
             next_index = frame.index.next();
@@ -404,7 +406,9 @@ impl VoteFileContent {
         if !self.has_marker {
             self.repair_in_place(&*file).map_err(|e| FileError::new("write", path, e))?;
         }
-        let (salt, position, next_index) = (self.salt, self.end, self.next_index);
+        let salt = self.salt;
+        let position = self.end;
+        let next_index = self.next_index;
         let file = VoteFile { file, salt, position, next_index, compact_at: COMPACT_BYTES.max(position * 2) };
         Ok((self.votes, file))
     }

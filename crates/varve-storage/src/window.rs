@@ -67,7 +67,8 @@ impl<'a> Window<'a> {
     fn load(&mut self, position: u64, needed: usize, len: usize) -> io::Result<()> {
         let len = len.min(usize::try_from(self.end - position).unwrap_or(usize::MAX));
         let mut buffer = vec![0; len];
-        let (mut filled, mut has_retried) = (0, false);
+        let mut filled = 0;
+        let mut has_retried = false;
         while filled < len {
             match self.file.read_at(&mut buffer[filled..], position + filled as u64) {
                 Ok(0) => break,

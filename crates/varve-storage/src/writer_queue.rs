@@ -72,7 +72,9 @@ impl WriterQueue {
     pub(crate) fn new(shared: Arc<Shared>) -> Self {
         let StorageConfig { write_files_max, writers, .. } = shared.config;
         let files_max = (write_files_max / writers / 2).max(1);
-        let (state, open_files, turn) = (Mutex::default(), Mutex::default(), Mutex::default());
+        let state = Mutex::default();
+        let open_files = Mutex::default();
+        let turn = Mutex::default();
         Self { shared, state, open_files, turn, files_max }
     }
 

@@ -46,7 +46,9 @@ impl TraceContext {
         let text = std::str::from_utf8(text).ok()?;
         let mut parts = text.split('-');
         let version = hex(parts.next()?, 2)?;
-        let (trace, span, flags) = (hex(parts.next()?, 32)?, hex(parts.next()?, 16)?, hex(parts.next()?, 2)?);
+        let trace = hex(parts.next()?, 32)?;
+        let span = hex(parts.next()?, 16)?;
+        let flags = hex(parts.next()?, 2)?;
         // Only later versions may append fields.
         let is_complete = appended.is_empty() || (version > 0 && appended.starts_with(b"-"));
         if !is_complete || version == 0xff || flags & 1 == 0 || parts.next().is_some() {

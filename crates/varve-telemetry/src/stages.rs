@@ -205,7 +205,8 @@ mod tests {
     #[test]
     fn the_last_stages_of_traces_are_remembered() {
         let stages = Stages::new(&Telemetry::off(), Spans::off());
-        let (first, second) = (TraceContext::new(1, 1), TraceContext::new(2, 1));
+        let first = TraceContext::new(1, 1);
+        let second = TraceContext::new(2, 1);
         stages.record(Stage::Queue, Duration::from_millis(1), first);
         stages.record(Stage::Fsync, Duration::from_millis(2), None);
         stages.record_follower(Stage::Fsync, Duration::from_millis(3), first.expect("not 0"));

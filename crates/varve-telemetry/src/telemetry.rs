@@ -102,7 +102,9 @@ impl Telemetry {
     /// # Panics
     /// If the metric is a histogram.
     pub fn observe(&self, metric: &Metric, callback: impl Fn(Observer<'_>) + Send + Sync + 'static) {
-        let (name, unit, description) = (metric.name, metric.unit, metric.description);
+        let name = metric.name;
+        let unit = metric.unit;
+        let description = metric.description;
         match metric.kind {
             Kind::Histogram(_) => panic!("{name} is a histogram, which cannot be observed"),
             Kind::Counter => drop(

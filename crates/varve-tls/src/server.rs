@@ -177,7 +177,8 @@ impl ServerTls {
     #[must_use]
     pub fn authorities(&self) -> [(PathBuf, Vec<Vec<u8>>); 2] {
         let ders = |of: &[CertificateDer<'_>]| of.iter().map(|certificate| certificate.to_vec()).collect();
-        let (files, state) = (&self.0.settings, self.state());
+        let files = &self.0.settings;
+        let state = self.state();
         let [clients, nodes] = &state.authorities;
         [(files.server.ca.clone(), ders(clients)), (files.peer.ca.clone(), ders(nodes))]
     }
@@ -421,7 +422,8 @@ fn contents(settings: &ServerTlsSettings) -> Result<Contents, TlsError> {
 /// Whether none of these CAs has issued a certificate. Other problems, such as its expiry, are reported elsewhere.
 fn has_unknown_issuer(certified: &CertifiedKey, authorities: &RootCertStore) -> bool {
     let Some((end_entity, intermediates)) = certified.cert.split_first() else { return false };
-    let (now, algorithms) = (UnixTime::now(), ring::default_provider().signature_verification_algorithms.all);
+    let now = UnixTime::now();
+    let algorithms = ring::default_provider().signature_verification_algorithms.all;
     let verified = ParsedCertificate::try_from(end_entity).and_then(|parsed| {
         verify_server_cert_signed_by_trust_anchor(&parsed, authorities, intermediates, now, algorithms)
     });

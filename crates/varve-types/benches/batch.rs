@@ -79,7 +79,8 @@ fn encode_with_two_headers(bencher: Bencher) {
 /// The work of a consumer: verify the checksum, decompress, and read every record.
 #[divan::bench(args = CODECS)]
 fn decode(bencher: Bencher, compression: Compression) {
-    let (bytes, limits) = (encoded(compression), Limits::default());
+    let bytes = encoded(compression);
+    let limits = Limits::default();
     bencher.counter(ItemsCount::new(RECORDS)).bench_local(|| {
         let batch = Batch::decode(black_box(bytes.clone())).expect("the batch is valid");
         let records = batch.records(&limits).expect("the records decompress");
@@ -95,7 +96,8 @@ fn decode(bencher: Bencher, compression: Compression) {
 /// Like `decode`, but into owned records.
 #[divan::bench]
 fn decode_owned(bencher: Bencher) {
-    let (bytes, limits) = (encoded(Compression::None), Limits::default());
+    let bytes = encoded(Compression::None);
+    let limits = Limits::default();
     bencher.counter(ItemsCount::new(RECORDS)).bench_local(|| {
         let batch = Batch::decode(black_box(bytes.clone())).expect("the batch is valid");
         let records = batch.records(&limits).expect("there is nothing to decompress");
@@ -108,7 +110,8 @@ fn decode_owned(bencher: Bencher) {
 /// The work of a server with a produced batch: verify the checksum, then validate all records.
 #[divan::bench(args = CODECS)]
 fn validate(bencher: Bencher, compression: Compression) {
-    let (bytes, limits) = (encoded(compression), Limits::default());
+    let bytes = encoded(compression);
+    let limits = Limits::default();
     bencher.counter(ItemsCount::new(RECORDS)).bench_local(|| {
         let batch = Batch::decode(black_box(bytes.clone())).expect("the batch is valid");
         batch.validate(&limits)

@@ -33,7 +33,8 @@ impl Batch {
     pub fn decode(bytes: Bytes) -> Result<Self, BatchError> {
         let header = read_header(&bytes)?;
         // Check this before the fields, so that corruption is reported as such and not as an invalid field.
-        let (found, computed) = (header.crc, crc32c::crc32c(&bytes[ATTRIBUTES_AT..]));
+        let found = header.crc;
+        let computed = crc32c::crc32c(&bytes[ATTRIBUTES_AT..]);
         if found != computed {
             return Err(BatchError::Checksum { found, computed });
         }
@@ -249,7 +250,8 @@ impl Batch {
     }
 
     fn check_size(&self, limits: &Limits) -> Result<(), BatchError> {
-        let (size, count) = (self.size_bytes(), self.record_count());
+        let size = self.size_bytes();
+        let count = self.record_count();
         if size > limits.batch_bytes_max {
             return Err(over_limit("size in bytes", size as u64, limits.batch_bytes_max as u64));
         }
@@ -305,7 +307,8 @@ fn check_header(header: &RawHeader) -> Result<(), BatchError> {
 }
 
 fn check_counts(header: &RawHeader) -> Result<(), BatchError> {
-    let (count, delta) = (header.records_count, header.last_offset_delta);
+    let count = header.records_count;
+    let delta = header.last_offset_delta;
     check_field("record count", count.into(), "1 or more", count >= 1)?;
     if count as u32 > RECORDS_MAX {
         return Err(over_limit("record count", count as u64, RECORDS_MAX.into()));
@@ -317,7 +320,9 @@ fn check_counts(header: &RawHeader) -> Result<(), BatchError> {
 }
 
 fn check_producer(header: &RawHeader) -> Result<(), BatchError> {
-    let (id, epoch, sequence) = (header.producer_id, header.producer_epoch, header.base_sequence);
+    let id = header.producer_id;
+    let epoch = header.producer_epoch;
+    let sequence = header.base_sequence;
     if id == NO_PRODUCER {
         return Ok(());
     }
@@ -327,7 +332,8 @@ fn check_producer(header: &RawHeader) -> Result<(), BatchError> {
 }
 
 pub(crate) fn check_record(record: &RecordRef<'_>, limits: &Limits) -> Result<(), BatchError> {
-    let (size, size_max) = (record.size_bytes(), limits.record_bytes_max);
+    let size = record.size_bytes();
+    let size_max = limits.record_bytes_max;
     if size > size_max {
         return Err(over_limit("record size in bytes", size as u64, size_max as u64));
     }

@@ -131,7 +131,8 @@ fn zstd(input: &[u8], bytes_max: usize, out: &mut Vec<u8>) -> Result<(), Failure
     let mut source = InBuffer::around(input);
     loop {
         grow(out, bytes_max);
-        let (read, written) = (source.pos(), out.len());
+        let read = source.pos();
+        let written = out.len();
         let mut target = OutBuffer::around_pos(out, written);
         let more = context.decompress_stream(&mut target, &mut source).map_err(|code| match code {
             ZSTD_WINDOW_TOO_LARGE => Failure::Unsupported("zstd level 22 or a window above 64 MiB"),

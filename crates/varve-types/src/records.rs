@@ -56,7 +56,8 @@ impl Records {
     /// Like [`Records::into_owned`], but starts with the record at offset `first`.
     pub fn into_owned_from(self, first: Offset) -> OwnedRecords {
         let begin = self.iter_from(first);
-        let (position, next_number) = (self.encoded.len() - begin.rest.len(), begin.next_number);
+        let position = self.encoded.len() - begin.rest.len();
+        let next_number = begin.next_number;
         OwnedRecords { records: self, position, next_number }
     }
 
@@ -78,7 +79,8 @@ impl Records {
 
     /// The records from offset `first` on. If an earlier one is malformed, starts with that one.
     fn iter_from(&self, first: Offset) -> RecordIter<'_> {
-        let (mut begin, mut next) = (self.iter(), self.iter());
+        let mut begin = self.iter();
+        let mut next = self.iter();
         while let Some(Ok(record)) = next.next()
             && record.offset < first
         {

@@ -32,7 +32,8 @@ impl Batch {
     /// The bytes are copied only if the header changes and a clone of the batch exists.
     fn with_corrected_header(self, max_timestamp: Timestamp) -> Result<Self, BatchError> {
         let header = self.header();
-        let (max_timestamp, partition_leader_epoch) = (max_timestamp.get(), NO_EPOCH);
+        let max_timestamp = max_timestamp.get();
+        let partition_leader_epoch = NO_EPOCH;
         let corrected = RawHeader { max_timestamp, partition_leader_epoch, ..header };
         if corrected == header {
             return Ok(self);

@@ -149,7 +149,8 @@ impl ServerConfig {
                 "remove one of them",
             );
         }
-        let (rpc, gossip) = (self.rpc_addr(), addresses.bind_addr);
+        let rpc = self.rpc_addr();
+        let gossip = addresses.bind_addr;
         // Without a key there is no gossip, and its port is free.
         let has_gossip = cluster.gossip_key_file.is_some();
         let is_taken = |ops: SocketAddr| ops.port() != 0 && (ops == rpc || (has_gossip && ops == gossip));

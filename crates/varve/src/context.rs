@@ -331,7 +331,8 @@ impl Target {
             ContextChoice::Selected => selected_context(server.is_some())?,
             ContextChoice::None => None,
         };
-        let (mut address_context, mut tls_context) = (None, None);
+        let mut address_context = None;
+        let mut tls_context = None;
         if let Some((name, context)) = context {
             if server.is_none() {
                 server = Some(context.server);

@@ -237,7 +237,9 @@ fn api_hint(error: &ApiError) -> Option<String> {
 fn permission_hint(error: &ApiError) -> String {
     let explain = "`varve acl check` shows which rule of a policy allows or denies a request";
     let value = |key| error.get(key).unwrap_or_default();
-    let (subject, object, action) = (value(meta::SUBJECT), value(meta::OBJECT), value(meta::ACTION));
+    let subject = value(meta::SUBJECT);
+    let object = value(meta::OBJECT);
+    let action = value(meta::ACTION);
     // A further rule does not help if one denies the action. Messages about consumer groups already suggest a rule.
     if !value(meta::RULE).starts_with("no rule ") || object.starts_with("group:") {
         return explain.into();

@@ -81,7 +81,8 @@ fn follows_changed_symbolic_links() {
 #[test]
 fn watches_the_model() {
     let dir = tempfile::tempdir().unwrap();
-    let (model, policy) = (dir.path().join("model.conf"), dir.path().join("policy.csv"));
+    let model = dir.path().join("model.conf");
+    let policy = dir.path().join("policy.csv");
     fs::write(&model, crate::model::DEFAULT_MODEL).unwrap();
     fs::write(&policy, "p, a, *, produce\n").unwrap();
     let source = PolicySource { model_file: Some(model.clone()), policy_file: policy };

@@ -76,7 +76,8 @@ async fn create_topic(port: u16, synced: bool) -> Result<(), Failure> {
         settings.push(("flush.messages", "1"));
     }
     let config = |(name, value): (&str, &str)| {
-        let (name, value) = (name.to_owned(), Some(value.to_owned()));
+        let name = name.to_owned();
+        let value = Some(value.to_owned());
         CreatableTopicConfig { name, value }
     };
     let topic = CreatableTopic {

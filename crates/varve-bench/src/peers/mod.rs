@@ -181,7 +181,8 @@ async fn run_loads<T: Target>(target: &T, time: Duration, warm_up: Duration) -> 
     append(target, BATCHES, BATCH_RECORDS, warm_up).await?;
     let (count, batches) = append(target, BATCHES, BATCH_RECORDS, time).await?;
     let mut connection = target.connect().await?;
-    let (count, started) = (count.min(READ_RECORDS_MAX), Instant::now());
+    let count = count.min(READ_RECORDS_MAX);
+    let started = Instant::now();
     connection.read(count).await?;
     let reading = rate(count as u64, started.elapsed());
 
@@ -189,7 +190,8 @@ async fn run_loads<T: Target>(target: &T, time: Duration, warm_up: Duration) -> 
     let (_, concurrent) = append(target, CALLERS, 1, time).await?;
 
     let mut connection = target.connect().await?;
-    let (mut samples, until) = (Vec::new(), Instant::now() + time);
+    let mut samples = Vec::new();
+    let until = Instant::now() + time;
     while Instant::now() < until {
         let started = Instant::now();
         // This end time has already passed, so that only one record is appended.

@@ -138,7 +138,8 @@ impl NatsConnection {
 impl Connection for NatsConnection {
     async fn append(&mut self, in_flight: usize, until: Instant) -> Result<usize, Failure> {
         let record = publish(STREAM, &self.inbox, &[b'x'; RECORD_BYTES]);
-        let (mut sent, mut acknowledged) = (0, 0);
+        let mut sent = 0;
+        let mut acknowledged = 0;
         loop {
             // Sends more records only after it has read all acknowledgements in the buffer, so that each write contains
             // many records. If no record is in flight, the buffer contains no acknowledgement, but perhaps a ping.

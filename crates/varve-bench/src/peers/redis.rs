@@ -135,7 +135,8 @@ impl Connection for RedisConnection {
     }
 
     async fn read(&mut self, count: usize) -> Result<(), Failure> {
-        let (mut from, mut found) = (b"-".to_vec(), 0);
+        let mut from = b"-".to_vec();
+        let mut found = 0;
         while found < count {
             let request = command(&[b"XRANGE", KEY, &from, b"+", b"COUNT", READ_RECORDS]);
             self.stream.write_all(&request).await?;

@@ -34,7 +34,8 @@ impl Target for Varve {
 
 impl Connection for Client {
     async fn append(&mut self, in_flight: usize, until: Instant) -> Result<usize, Failure> {
-        let (batch, mut count) = (batch(in_flight)?, 0);
+        let batch = batch(in_flight)?;
+        let mut count = 0;
         loop {
             self.produce(produce_request(TOPIC, &batch)).await?;
             count += in_flight;
@@ -45,7 +46,8 @@ impl Connection for Client {
     }
 
     async fn read(&mut self, count: usize) -> Result<(), Failure> {
-        let (mut consumer, mut found) = (self.consumer(TOPIC).build().await?, 0);
+        let mut consumer = self.consumer(TOPIC).build().await?;
+        let mut found = 0;
         while found < count {
             let batch = consumer.next_batch().await?.ok_or("the log ends too early")?;
             found += batch.batch.record_count() as usize;

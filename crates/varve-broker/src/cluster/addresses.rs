@@ -103,7 +103,8 @@ impl AddressBook {
             known.clear();
         }
         for node in metadata.nodes() {
-            let (rpc_addr, gossip_addr) = (node.rpc_addr.clone(), node.gossip_addr.clone());
+            let rpc_addr = node.rpc_addr.clone();
+            let gossip_addr = node.gossip_addr.clone();
             known.entry(node.id).or_insert(KnownPeer { id: node.id, rpc_addr, gossip_addr });
         }
         for (id, node) in members.alive_nodes(cluster_id) {
@@ -151,7 +152,8 @@ mod tests {
         let env = Env { disk: Arc::new(disk.clone()), ..Env::real() };
         let storage = Storage::open(&env, Path::new("/data"), StorageConfig::default()).unwrap();
         let identity = NodeIdentity::new_cluster(&SeededEntropy::new(1), "node-1");
-        let (id, gossip_addr) = (NodeId::new(2), String::new());
+        let id = NodeId::new(2);
+        let gossip_addr = String::new();
         let peers = vec![KnownPeer { id, rpc_addr: "host:2".to_owned(), gossip_addr }];
         let file = NodeFile { identity: identity.clone(), peers: peers.clone() };
         storage.set_node_file(file.encode()).unwrap();
@@ -162,7 +164,8 @@ mod tests {
         metadata.apply(register("node-1"), Timestamp::default()).unwrap();
         let (_sender, metadata) = watch::channel(Arc::new(metadata));
         let members = GossipMembers::new(None, "host:1".to_owned());
-        let (book, caught_up) = (AddressBook::new(peers), std::future::ready(()));
+        let book = AddressBook::new(peers);
+        let caught_up = std::future::ready(());
         tokio::spawn(book.run(env, storage.clone(), identity, members, metadata, caught_up));
         let forgotten = async || NodeFile::decode(&storage.node_file()?)?.peers.is_empty().then_some(());
         until("the data directory has no address of the removed node", forgotten).await;
@@ -209,14 +212,16 @@ mod tests {
     #[test]
     fn lost_node_has_no_address() {
         let identity = NodeIdentity::new_cluster(&SeededEntropy::new(1), "node-1");
-        let (mut metadata, lost) = (MetadataState::default(), identity.node_id);
+        let mut metadata = MetadataState::default();
+        let lost = identity.node_id;
         for command in
             [register("node-1"), register("node-2"), Command::RecoverController { lost: vec![lost] }]
         {
             metadata.apply(command, Timestamp::default()).unwrap();
         }
         // The data directory and gossip still have its address.
-        let (rpc_addr, gossip_addr) = ("host:1".to_owned(), String::new());
+        let rpc_addr = "host:1".to_owned();
+        let gossip_addr = String::new();
         let book = AddressBook::new(vec![KnownPeer { id: lost, rpc_addr, gossip_addr }]);
         let tags = GossipMembers::tags(Some(&identity), "host:1").unwrap();
         let gossip = MemoryNetwork::new().join("node-1", SocketAddr::from(([127, 0, 0, 1], 1)), tags);

@@ -54,7 +54,8 @@ const AVOIDED_TIME: Duration = Duration::from_secs(3600);
 /// Balances the cluster while this node leads the controller. A node that has failed for `replacement_delay` is
 /// replaced. Returns when the node stops.
 pub(crate) async fn balance(view: ClusterView, replacement_delay: Duration) {
-    let (mut metadata, mut gossip) = (view.metadata.follow(), view.gossip.changes());
+    let mut metadata = view.metadata.follow();
+    let mut gossip = view.gossip.changes();
     let mut balancer = Balancer::new(view, replacement_delay);
     loop {
         metadata.borrow_and_update();
@@ -176,7 +177,8 @@ impl Balancer {
         gossiping: &BTreeSet<NodeId>,
         followers: &BTreeMap<NodeId, FollowerState>,
     ) -> Liveness {
-        let (this, state) = (self.view.this(), self.view.state());
+        let this = self.view.this();
+        let state = self.view.state();
         let answers = |node: &NodeId| *node == this || followers.get(node).is_some_and(is_reachable);
         self.unreachable.update(gossiping.iter().copied().filter(|node| !answers(node)).collect());
         let mut alive = gossiping.clone();
@@ -401,7 +403,8 @@ mod tests {
     #[tokio::test]
     async fn draining_node_that_restarts_is_not_replaced() {
         let cluster = TestCluster::start(3).await;
-        let (broker, draining) = (cluster.any(), NodeId::new(3));
+        let broker = cluster.any();
+        let draining = NodeId::new(3);
         let drain = Command::DrainNode { node: draining, drain: true };
         within(broker.topics.change_metadata(drain)).await.unwrap();
         let mut balancer = Balancer::new(broker.view.clone(), Duration::from_secs(600));
@@ -452,7 +455,8 @@ mod tests {
         let find_leader = async || views.iter().copied().find(leads).cloned();
         let mut view = until("the controller has a leader", find_leader).await;
         let others: Vec<_> = views.iter().copied().filter(|other| other.this() != view.this()).collect();
-        let (down, second) = (others[0].this(), others[1].this());
+        let down = others[0].this();
+        let second = others[1].this();
         let gossip = MemoryNetwork::new();
         let join = |view: &ClusterView| {
             let tags = GossipMembers::tags(Some(&view.identity), NO_ADDR).unwrap();
@@ -485,7 +489,8 @@ mod tests {
     #[tokio::test]
     async fn replacement_delay_begins_again_after_a_maintenance() {
         let cluster = TestCluster::start(1).await;
-        let (broker, down) = (cluster.any(), NodeId::new(2));
+        let broker = cluster.any();
+        let down = NodeId::new(2);
         for command in [register("node-2"), maintain(down, 3_600_000)] {
             within(broker.topics.change_metadata(command)).await.unwrap();
         }
@@ -525,14 +530,16 @@ mod tests {
         let views: Vec<&ClusterView> = cluster.brokers.values().map(|broker| &broker.view).collect();
         let leads = |view: &&ClusterView| view.controller_leader() == Some(view.this());
         let former = until("the controller has a leader", async || views.iter().copied().find(leads)).await;
-        let (controller, new_node) = (former.metadata.partition().clone(), NodeId::new(4));
+        let controller = former.metadata.partition().clone();
+        let new_node = NodeId::new(4);
         tokio::spawn(async move { drop(controller.add_learner(new_node).await) });
         let knows_learner = |view: &ClusterView| view.metadata.members().learners.contains(&new_node);
         until("node 4 is a learner", async || views.iter().copied().all(knows_learner).then_some(())).await;
         // The followers store the registration of the node, and do not learn that it is committed.
         let others: Vec<_> = views.iter().copied().filter(|view| view.this() != former.this()).collect();
         others.iter().for_each(|view| cluster.network.lose_answers(view.this(), former.this()));
-        let (metadata, end) = (former.metadata.clone(), former.metadata.partition().status().last);
+        let metadata = former.metadata.clone();
+        let end = former.metadata.partition().status().last;
         tokio::spawn(async move { drop(metadata.propose(register("node-4")).await) });
         let is_stored = |view: &ClusterView| view.metadata.partition().status().last > end;
         until("the registration is stored", async || others.iter().copied().all(is_stored).then_some(()))

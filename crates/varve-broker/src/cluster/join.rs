@@ -82,7 +82,9 @@ pub async fn join_or_create(
     init_requests: &mut mpsc::Receiver<InitRequest>,
 ) -> Result<(NodeFile, Option<InitRequest>), ClusterError> {
     let mut changes = members.changes();
-    let (mut logged, mut pause, mut taken_since) = (String::new(), PAUSE_MIN, None);
+    let mut logged = String::new();
+    let mut pause = PAUSE_MIN;
+    let mut taken_since = None;
     tracing::info!(
         name = this.name,
         "this node belongs to no cluster yet: it joins one that it finds by gossip, or creates one on request"
@@ -220,7 +222,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn node_gives_up_if_a_running_one_keeps_its_name() {
-        let (gossip, entropy) = (MemoryNetwork::new(), SeededEntropy::new(1));
+        let gossip = MemoryNetwork::new();
+        let entropy = SeededEntropy::new(1);
         start_founder(&gossip, &entropy);
         let (members, this) = start_new_node(&gossip);
         let (_sender, mut init_requests) = mpsc::channel(1);
@@ -231,7 +234,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn request_that_arrives_before_gossip_shows_the_cluster_creates_no_other_one() {
-        let (gossip, entropy) = (MemoryNetwork::new(), SeededEntropy::new(1));
+        let gossip = MemoryNetwork::new();
+        let entropy = SeededEntropy::new(1);
         let (members, this) = start_new_node(&gossip);
         gossip.partition(&["node-2"]);
         start_founder(&gossip, &entropy);

@@ -191,7 +191,8 @@ impl MetadataOpener<'_> {
         let founder = (self.peers.node() == FOUNDER).then_some(FOUNDER);
         let voters = founder.into_iter().collect();
         let group = RaftSettings { timing: self.timing, voters, ..RaftSettings::default() };
-        let (id, mut has_waited) = (PartitionId::CONTROLLER, false);
+        let id = PartitionId::CONTROLLER;
+        let mut has_waited = false;
         loop {
             let initial = MetadataState(Metadata::new(self.identity.first_producer_id()));
             match MetadataLog::join(self.env, self.storage, id, self.peers, &group, initial).await {
@@ -224,7 +225,8 @@ impl MetadataOpener<'_> {
         match wait_for_other_leader(self.client, self.identity, self.addresses, self.timing).await {
             Ok(()) => quarantine(self.env, self.storage).await,
             Err(ControllerReport::ThisNodeWasRemoved) => {
-                let (identity, dir) = (self.identity.clone(), self.data_dir.to_owned());
+                let identity = self.identity.clone();
+                let dir = self.data_dir.to_owned();
                 Err(ClusterError::Removed { identity, dir })
             }
             Err(_) => Err(no_other_copy(error)),
@@ -388,7 +390,8 @@ mod tests {
     /// Without a snapshot the log would keep every command.
     #[test]
     fn largest_metadata_fit_into_a_snapshot() {
-        let (mut metadata, factor) = (Metadata::default(), REPLICATION_FACTOR_MAX);
+        let mut metadata = Metadata::default();
+        let factor = REPLICATION_FACTOR_MAX;
         (0..factor as usize).for_each(|number| drop(metadata.apply(&register(number)).unwrap()));
         let most = Some(u64::MAX);
         let settings = TopicSettings {
@@ -416,8 +419,11 @@ mod tests {
             ..SettingsChange::default()
         });
         let set = without_effect.take_while(|settings| {
-            let (topic, settings) = (name.clone(), settings.clone());
-            let (partitions, replication_factor, alive) = (None, None, Vec::new());
+            let topic = name.clone();
+            let settings = settings.clone();
+            let partitions = None;
+            let replication_factor = None;
+            let alive = Vec::new();
             let alter = Command::AlterTopic { topic, partitions, replication_factor, settings, alive };
             metadata.apply(&alter).is_ok()
         });
@@ -464,7 +470,8 @@ mod tests {
     async fn damaged_copy_is_kept_until_another_node_leads() {
         let cluster = TestCluster::start(3).await;
         let broker = cluster.any();
-        let (view, storage) = (&broker.view, &cluster.storages[&broker.view.this()]);
+        let view = &broker.view;
+        let storage = &cluster.storages[&broker.view.this()];
         view.metadata.partition().mark_damaged();
         let quarantine = async || {
             let timing = RaftTiming::default();

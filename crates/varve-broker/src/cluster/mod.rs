@@ -60,7 +60,8 @@ pub async fn run(view: ClusterView, env: Env, storage: Storage, replacement_dela
 
 /// Announces this node, and again whenever its disk becomes full or has space. Never returns.
 async fn announce(view: ClusterView) {
-    let (mut last_full, mut announced) = (LastFull::default(), None);
+    let mut last_full = LastFull::default();
+    let mut announced = None;
     loop {
         let is_disk_full = last_full.counts_as_full(view.metadata.is_disk_full());
         if announced != Some(is_disk_full) {

@@ -58,7 +58,8 @@ pub enum Removal {
 
 impl Removal {
     fn into_error(self, identity: &NodeIdentity, data_dir: &Path) -> ClusterError {
-        let (identity, dir) = (identity.clone(), data_dir.to_owned());
+        let identity = identity.clone();
+        let dir = data_dir.to_owned();
         match self {
             Self::Decommissioned | Self::Removed => ClusterError::Removed { identity, dir },
             Self::InUse(addr) => ClusterError::IdentityInUse { identity, addr },
@@ -207,7 +208,8 @@ async fn attempt(view: &ClusterView, client: &dyn ClusterClient, this: &NodeRegi
         // A removed node can ask the leader, but no longer receives the metadata.
         Err(_) => return Attempt::NotYet("this node has not received the latest metadata".to_owned()),
     }
-    let (id, state) = (view.this(), view.state());
+    let id = view.this();
+    let state = view.state();
     let NodeRegistration { name, rpc_addr, gossip_addr, rack, feature_level } = this.clone();
     let command = match state.node(id) {
         Some(node) if node.is_lost() => return Attempt::Removed(Removal::Removed),
@@ -258,7 +260,8 @@ fn is_ignored(view: &ClusterView) -> bool {
 pub async fn wait_for_removal(view: &ClusterView, client: &dyn ClusterClient) -> Removal {
     let removed = |was_draining| if was_draining { Removal::Decommissioned } else { Removal::Removed };
     let mut metadata = view.metadata.follow();
-    let (mut draining, mut name) = (false, String::new());
+    let mut draining = false;
+    let mut name = String::new();
     loop {
         let state = view.state();
         match state.node(view.this()) {
@@ -280,7 +283,8 @@ pub async fn wait_for_removal(view: &ClusterView, client: &dyn ClusterClient) ->
         if matches!(current, Ok(Ok(()))) && !is_ignored(view) {
             continue;
         }
-        let (own_addr, others) = (view.gossip.rpc_addr(), view.addresses.others(view.this()));
+        let own_addr = view.gossip.rpc_addr();
+        let others = view.addresses.others(view.this());
         match ask_about_identity(client, &view.identity, own_addr, others).await {
             Err(Removal::Removed) => return removed(draining),
             // Otherwise, this node itself has answered.
@@ -317,7 +321,8 @@ mod tests {
 
     #[tokio::test]
     async fn identity_of_a_running_server_is_refused() {
-        let (cluster_id, node_id) = ("c1".repeat(16), NodeId::new(2));
+        let cluster_id = "c1".repeat(16);
+        let node_id = NodeId::new(2);
         let identity = NodeIdentity { cluster_id: cluster_id.clone(), node_id, name: "node-2".to_owned() };
         // `there` is the answer at the address where node 3 knows node 2: the id of the server, or an error.
         let check = async |there: Result<u64, Reason>, alive: bool| {
@@ -351,7 +356,8 @@ mod tests {
     /// It may be paused, have too much load, or be starting. A copy that takes its place lacks the newest records.
     #[tokio::test(start_paused = true)]
     async fn identity_of_a_silent_server_is_free_only_after_it_has_failed() {
-        let (cluster_id, node_id) = ("c1".repeat(16), NodeId::new(2));
+        let cluster_id = "c1".repeat(16);
+        let node_id = NodeId::new(2);
         let identity = NodeIdentity { cluster_id: cluster_id.clone(), node_id, name: "node-2".to_owned() };
         let info = |server_id, alive| {
             let known =
@@ -359,8 +365,10 @@ mod tests {
             let cluster_id = cluster_id.clone();
             ClusterInfo { cluster_id, server_id, servers: vec![known], ..Default::default() }
         };
-        let (client, other) = (TestClient::default(), NodeId::new(3));
-        let (silent, starting) = (Reason::Unreachable, Reason::NoLeader);
+        let client = TestClient::default();
+        let other = NodeId::new(3);
+        let silent = Reason::Unreachable;
+        let starting = Reason::NoLeader;
         for (there, has_failed) in [(silent, true), (silent, false), (starting, true), (starting, false)] {
             client.set_info("host:3", info(other, true));
             client.set_error("host:2", there);
@@ -380,7 +388,8 @@ mod tests {
 
     #[tokio::test]
     async fn lost_node_does_not_start_again() {
-        let (cluster_id, node_id) = ("c1".repeat(16), NodeId::new(2));
+        let cluster_id = "c1".repeat(16);
+        let node_id = NodeId::new(2);
         let identity = NodeIdentity { cluster_id: cluster_id.clone(), node_id, name: "node-2".to_owned() };
         let client = TestClient::default();
         let info = |state| ClusterInfo {
@@ -405,7 +414,8 @@ mod tests {
     async fn one_of_two_servers_with_the_same_identity_remains() {
         let cluster = TestCluster::start(1).await;
         let registered = &cluster.any().view;
-        let (cluster_id, server_id) = (registered.identity.cluster_id.clone(), registered.this());
+        let cluster_id = registered.identity.cluster_id.clone();
+        let server_id = registered.this();
         cluster.client.set_info(NO_ADDR, ClusterInfo { cluster_id, server_id, ..ClusterInfo::default() });
         let gossip = GossipMembers::new(None, "host:copy".to_owned());
         let copy = ClusterView { gossip, ..registered.clone() };
@@ -423,7 +433,8 @@ mod tests {
             async || cluster.brokers.values().map(|broker| &broker.view).find(follows).cloned();
         let view = until("another node leads the controller", find_follower).await;
         cluster.network.isolate(view.this());
-        let (cluster_id, id) = (view.identity.cluster_id.clone(), view.this());
+        let cluster_id = view.identity.cluster_id.clone();
+        let id = view.this();
         let known = ServerInfo { id, rpc_addr: addr.to_owned(), alive: true, ..ServerInfo::default() };
         let info = ClusterInfo { cluster_id, server_id: id, servers: vec![known], ..ClusterInfo::default() };
         // The others have this address.

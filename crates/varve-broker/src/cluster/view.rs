@@ -117,7 +117,8 @@ impl ClusterView {
     }
 
     pub(crate) fn in_maintenance(&self) -> BTreeSet<NodeId> {
-        let (state, now) = (self.state(), self.metadata.append_time());
+        let state = self.state();
+        let now = self.metadata.append_time();
         let maintained = state.nodes().filter(|node| node.maintenance_end(now).is_some());
         maintained.map(|node| node.id).collect()
     }
@@ -157,8 +158,10 @@ impl ClusterView {
     #[must_use]
     pub fn info(&self) -> ClusterInfo {
         let state = self.state();
-        let (alive, leader) = (self.alive(), self.controller_leader());
-        let (voters, now) = (self.metadata.members().voters, self.metadata.append_time());
+        let alive = self.alive();
+        let leader = self.controller_leader();
+        let voters = self.metadata.members().voters;
+        let now = self.metadata.append_time();
         let loads = loads(&state, &alive);
         let gossip = self.gossip.alive_nodes(&self.identity.cluster_id);
         let server = |node: &Node| {
@@ -260,7 +263,8 @@ impl ServerList {
 }
 
 async fn update_server_list(view: ClusterView, publish: watch::Sender<Arc<ClusterInfo>>) {
-    let (mut metadata, mut gossip) = (view.metadata.follow(), view.gossip.changes());
+    let mut metadata = view.metadata.follow();
+    let mut gossip = view.gossip.changes();
     let mut controller = view.metadata.partition().follow();
     loop {
         metadata.borrow_and_update();
@@ -337,7 +341,8 @@ mod tests {
     #[tokio::test]
     async fn node_is_listed_with_its_new_address_at_once() {
         let cluster = TestCluster::start(1).await;
-        let (broker, moved) = (cluster.any(), "host:2");
+        let broker = cluster.any();
+        let moved = "host:2";
         let update = Command::UpdateNode {
             node: broker.view.this(),
             rpc_addr: moved.to_owned(),

@@ -125,7 +125,8 @@ pub(crate) async fn tail(
 ) -> Result<Tail, ApiError> {
     wait_until_current(target, replica, consistency).await?;
     let Progress { log_start_offset, high_watermark, term, .. } = replica.progress();
-    let (mut log_start_time, mut last_append_time) = (None, None);
+    let mut log_start_time = None;
+    let mut last_append_time = None;
     if let Some(last) = high_watermark.prev().filter(|last| *last >= log_start_offset) {
         log_start_time = append_time(replica, log_start_offset).await;
         last_append_time = append_time(replica, last).await;

@@ -187,7 +187,8 @@ mod tests {
     async fn stream_with_large_batches_only_waits_for_its_own_client() {
         let cluster = TestCluster::start(1).await;
         cluster.create_topic("events", 1).await;
-        let (broker, ctx) = (cluster.any(), anyone());
+        let broker = cluster.any();
+        let ctx = anyone();
         let target = broker.topics.get("events").await.unwrap().partition(0).unwrap();
         let mut batch = BatchBuilder::new(Compression::None);
         batch.push(Timestamp::new(0), None, Some(&vec![0; 4 * STREAM_PIECE_BYTES_SMALL]), &[]).unwrap();
@@ -217,7 +218,8 @@ mod tests {
     async fn small_pieces_need_no_memory() {
         let cluster = TestCluster::start(1).await;
         cluster.create_topic("events", 1).await;
-        let (broker, ctx) = (cluster.any(), anyone());
+        let broker = cluster.any();
+        let ctx = anyone();
         let target = broker.topics.get("events").await.unwrap().partition(0).unwrap();
         within(broker.produce(&ctx, &target, produce(b"value", Acks::Quorum))).await.unwrap();
         let budget = MemoryBudget::new(100);

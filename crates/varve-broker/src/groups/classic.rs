@@ -174,8 +174,8 @@ impl Shard {
         step: impl FnOnce(&mut ClassicGroups, Duration, &Groups, RequestId) -> Vec<ClassicEffect>,
     ) -> Result<T, ApiError> {
         self.serving_term().await?;
-        let ((sender, answer), request) =
-            (oneshot::channel(), RequestId(self.context.env.entropy.next_u64()));
+        let (sender, answer) = oneshot::channel();
+        let request = RequestId(self.context.env.entropy.next_u64());
         let id = {
             let mut coordinator = self.classic();
             let coordinator = coordinator.as_mut().ok_or_else(no_leader)?;
@@ -335,7 +335,8 @@ impl Broker {
         ctx: &RequestContext,
         sync: SyncGroup,
     ) -> Result<Result<SyncedGroup, ClassicGroupError>, ApiError> {
-        let (shard, group) = (self.classic_shard(ctx, &sync.group).await?, Arc::clone(&sync.group));
+        let shard = self.classic_shard(ctx, &sync.group).await?;
+        let group = Arc::clone(&sync.group);
         // Moved, so that the assignments take no memory while the request waits.
         let step = move |groups: &mut ClassicGroups, now, state: &Groups, request| {
             groups.sync(now, state, request, &sync)

@@ -43,7 +43,8 @@ struct RunningShard {
 impl Coordinator {
     /// Serves the shards that this node has a replica of. Never returns.
     pub(crate) async fn run(self, topics: Topics, context: ShardContext) {
-        let (mut published, mut tasks) = (topics.follow(), JoinSet::new());
+        let mut published = topics.follow();
+        let mut tasks = JoinSet::new();
         loop {
             let logs = Arc::clone(&published.borrow_and_update().shard_logs);
             {
@@ -178,7 +179,8 @@ impl Broker {
         ctx.authorize_object(Action::Consume, Object::Group(&request.group)).await?;
         // Before the policy is evaluated for each of them.
         if request.topics.as_ref().is_some_and(|topics| topics.len() > SUBSCRIBED_TOPICS_MAX) {
-            let (what, max) = ("the number of topics that a member subscribes to", SUBSCRIBED_TOPICS_MAX);
+            let what = "the number of topics that a member subscribes to";
+            let max = SUBSCRIBED_TOPICS_MAX;
             return Err(consumer_group_error(&request.group, ConsumerGroupError::LimitReached { what, max }));
         }
         for topic in request.topics.iter().flatten() {
@@ -308,7 +310,9 @@ impl Broker {
         if offsets.len() > PARTITIONS_MAX {
             return Err(invalid("offsets", format!("a cluster has at most {PARTITIONS_MAX} partitions")));
         }
-        let (mut refused, mut known, mut names) = (Vec::new(), Vec::new(), BTreeMap::new());
+        let mut refused = Vec::new();
+        let mut known = Vec::new();
+        let mut names = BTreeMap::new();
         // Each topic is looked up once: a lookup of a deleted one asks the controller.
         let mut topics: BTreeMap<(TopicName, String), Result<Arc<Topic>, ApiError>> = BTreeMap::new();
         for PartitionOffset { target, offset, leader_epoch, metadata } in offsets {
@@ -526,7 +530,8 @@ fn subscription(
 ) -> Result<Subscription, ApiError> {
     let session_ms = GROUP_SESSION_TIMEOUT_MIN..=GROUP_SESSION_TIMEOUT_MAX;
     if !session_ms.contains(&request.session_timeout) {
-        let (min, max) = (session_ms.start().as_secs(), session_ms.end().as_secs());
+        let min = session_ms.start().as_secs();
+        let max = session_ms.end().as_secs();
         return Err(invalid("session_timeout", format!("it must be from {min} s to {max} s")));
     }
     let topics: BTreeSet<Arc<str>> = topics.iter().map(|topic| topic.as_str().into()).collect();

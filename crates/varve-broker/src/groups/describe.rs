@@ -232,7 +232,8 @@ impl Broker {
         id: &Arc<str>,
         member: &GenerationMember,
     ) -> GroupMember {
-        let (mut topics, mut partitions) = (Vec::new(), Vec::new());
+        let mut topics = Vec::new();
+        let mut partitions = Vec::new();
         if *generation.protocol_type == *CONSUMER_PROTOCOL_TYPE {
             topics.extend(subscribed_topics(&member.metadata).into_iter().map(Arc::from));
             let find = |(topic, partition)| self.topics.known(topic)?.partition(partition).ok();

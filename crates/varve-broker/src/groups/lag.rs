@@ -96,7 +96,8 @@ impl Broker {
         &self,
         offsets: Vec<(TopicPartition, Option<Offset>)>,
     ) -> Vec<Option<Position>> {
-        let (this, mut positions) = (self.view.this(), vec![None; offsets.len()]);
+        let this = self.view.this();
+        let mut positions = vec![None; offsets.len()];
         let mut by_leader = BTreeMap::<NodeId, Vec<(usize, PartitionId, Option<Offset>)>>::new();
         for (at, (target, committed)) in offsets.iter().enumerate() {
             let leader = match self.current_leader(target) {
@@ -197,7 +198,8 @@ mod tests {
     #[tokio::test]
     async fn request_for_many_positions_reads_a_limited_number_of_batches_at_once() {
         let cluster = TestCluster::start(1).await;
-        let (broker, target) = (cluster.any(), produce_uncached(&cluster).await);
+        let broker = cluster.any();
+        let target = produce_uncached(&cluster).await;
         let count = 2 * READS_AT_ONCE;
         let wanted = vec![(target.id().unwrap(), Some(Offset::default())); count];
         let topic = broker.topics.known("events").unwrap();
@@ -219,7 +221,8 @@ mod tests {
     #[tokio::test]
     async fn lags_do_not_wait_for_a_disk_that_hangs() {
         let cluster = TestCluster::start(1).await;
-        let (broker, target) = (cluster.any(), produce_uncached(&cluster).await);
+        let broker = cluster.any();
+        let target = produce_uncached(&cluster).await;
         let blocked = cluster.disks[&broker.view.this()].block(OpKind::Read);
         let offsets = vec![(target.clone(), Some(Offset::default())), (target, None)];
         let lags = within(broker.partition_lags(offsets)).await;

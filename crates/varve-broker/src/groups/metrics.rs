@@ -173,7 +173,8 @@ impl Broker {
             backlog.records += records;
             backlog.waited_ms.insert((time_ms, *id));
         }
-        let (mut members, mut lags) = (BTreeMap::new(), Vec::new());
+        let mut members = BTreeMap::new();
+        let mut lags = Vec::new();
         for (name, group, _) in &groups {
             members.insert(name.to_string(), group.member_count());
             let read = group.read_topics();

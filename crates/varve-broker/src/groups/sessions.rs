@@ -99,10 +99,12 @@ impl Sessions {
     }
 
     pub(super) fn expired(&self) -> Vec<ExpiredMember> {
-        let (now, mut expired) = (Instant::now(), Vec::new());
+        let now = Instant::now();
+        let mut expired = Vec::new();
         for (group, members) in &self.by_group {
             for (member, session) in members.iter().filter(|(_, session)| session.deadline() <= now) {
-                let (group, member) = (Arc::clone(group), Arc::clone(member));
+                let group = Arc::clone(group);
+                let member = Arc::clone(member);
                 expired.push(ExpiredMember { group, member, is_silent: session.expires <= now });
             }
         }
@@ -291,7 +293,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn changed_session_timeout_applies_from_the_next_heartbeat_on() {
-        let (group, id): (Arc<str>, Arc<str>) = ("group".into(), "member".into());
+        let group: Arc<str> = "group".into();
+        let id: Arc<str> = "member".into();
         let mut sessions = Sessions::default();
         sessions.begin_heartbeat(&group, &id, 1);
         sessions.extend(&group, &id, &member(10 * SECOND, SECOND), 1, Instant::now());
@@ -306,7 +309,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn static_member_that_restarts_during_a_revocation_has_its_whole_session_timeout() {
-        let (group, id): (Arc<str>, Arc<str>) = ("group".into(), "member".into());
+        let group: Arc<str> = "group".into();
+        let id: Arc<str> = "member".into();
         let mut member = member(60 * SECOND, 10 * SECOND);
         member.revoking.insert(PartitionId::new(1), 1);
         let mut sessions = Sessions::default();
@@ -335,7 +339,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn each_revocation_has_the_whole_rebalance_timeout() {
-        let (group, id): (Arc<str>, Arc<str>) = ("group".into(), "member".into());
+        let group: Arc<str> = "group".into();
+        let id: Arc<str> = "member".into();
         let revoking = |epoch: u32| {
             let mut member = member(60 * SECOND, 10 * SECOND);
             member.epoch = epoch;

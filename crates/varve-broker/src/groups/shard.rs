@@ -115,7 +115,8 @@ impl Shard {
 
     /// Serves the shard whenever this node leads it. Returns when the replica stops.
     pub(super) async fn run(self: Arc<Self>) {
-        let (mut leaders, mut last_served) = (self.context.peers.follow_leaderships(), None);
+        let mut leaders = self.context.peers.follow_leaderships();
+        let mut last_served = None;
         loop {
             // Before the checks, so that a change after them is noticed.
             leaders.borrow_and_update();
@@ -155,10 +156,11 @@ impl Shard {
 
     async fn serve_term(self: &Arc<Self>, term: Term) {
         let _served = self.begin(term);
-        let (mut leaders, mut metadata) =
-            (self.context.peers.follow_leaderships(), self.context.view.metadata.follow());
+        let mut leaders = self.context.peers.follow_leaderships();
+        let mut metadata = self.context.view.metadata.follow();
         // Groups can expire while the whole cluster is stopped. Their members need some time to join again.
-        let (mut assigned_revision, mut next_cleanup) = (None, Instant::now() + CLEANUP_INTERVAL);
+        let mut assigned_revision = None;
+        let mut next_cleanup = Instant::now() + CLEANUP_INTERVAL;
         loop {
             // Before the check, so that a change after it is noticed.
             leaders.borrow_and_update();
@@ -199,7 +201,8 @@ impl Shard {
     /// Gives a session to every member that has none, and schedules the assignments that are due. A command whose
     /// result is unknown may have added members without a session.
     fn add_missing_sessions(&self) {
-        let (state, mut sessions) = (self.log.state(), self.sessions());
+        let state = self.log.state();
+        let mut sessions = self.sessions();
         for (name, group) in state.iter().filter(|(_, group)| !group.members().is_empty()) {
             for (id, member) in group.members().iter() {
                 sessions.add(name, id, member);
@@ -230,7 +233,9 @@ impl Shard {
         let groups: Vec<Arc<str>> = groups.into_iter().collect();
         let mut chunks = groups.chunks(CHANGES_AT_ONCE);
         while let Some(chunk) = chunks.next() {
-            let (state, metadata, names) = (self.log.state(), self.context.view.state(), chunk.to_vec());
+            let state = self.log.state();
+            let metadata = self.context.view.state();
+            let names = chunk.to_vec();
             let assign = move |name: Arc<str>| {
                 let (revision, assignment) = compute_assignment(state.get(&name)?.members(), &metadata)?;
                 Some((name, revision, assignment))
@@ -325,7 +330,8 @@ impl Shard {
     /// Deletes groups and offsets that were not used for a long time, and the offsets of deleted topics.
     pub(super) async fn clean_up(&self, term: Term) {
         self.add_missing_sessions();
-        let (state, metadata) = (self.log.state(), self.context.view.state());
+        let state = self.log.state();
+        let metadata = self.context.view.state();
         let partitions = state.deleted_partitions(|partition| metadata.no_longer_exists(partition));
         if !partitions.is_empty() {
             drop(self.propose(term, Command::ForgetPartitions { partitions }).await);
@@ -451,7 +457,8 @@ impl Shard {
             }
             GroupRequest::Describe => {
                 self.confirm_leadership().await?;
-                let (stored, state) = (self.log.state().get(group).cloned(), self.classic_state(group));
+                let stored = self.log.state().get(group).cloned();
+                let state = self.classic_state(group);
                 // The log does not know a group before the end of its first rebalance.
                 let group = stored.or_else(|| (state != ClassicState::Empty).then(Group::default));
                 Ok(GroupAnswer::Group(group.map(|group| (group, state))))
@@ -466,7 +473,8 @@ impl Shard {
             }
             GroupRequest::Leave { member, options } => {
                 // This continues if the member's connection breaks, because others have to get its partitions.
-                let (shard, group) = (Arc::clone(self), Arc::clone(group));
+                let shard = Arc::clone(self);
+                let group = Arc::clone(group);
                 let (sender, left) = oneshot::channel();
                 spawn_task(async move {
                     drop(sender.send(shard.leave(term, &group, &member, options).await));
@@ -516,7 +524,8 @@ impl Shard {
             // Before the member is removed, because its request to join may be in progress.
             self.sessions().departed.insert(group, member, keep_assignment);
         }
-        let (name, id) = (Arc::clone(group), Arc::clone(member));
+        let name = Arc::clone(group);
+        let id = Arc::clone(member);
         let command = Command::Leave { group: name, member: id, keep_assignment, now: self.now() };
         let response = self.change(term, group, command).await?;
         // A static member that keeps its assignment is still a member.
@@ -669,7 +678,8 @@ impl Shard {
         let shard = Arc::clone(self);
         let (sender, result) = oneshot::channel();
         spawn_task(async move {
-            let (group, id) = (Arc::clone(&heartbeat.group), Arc::clone(&heartbeat.member));
+            let group = Arc::clone(&heartbeat.group);
+            let id = Arc::clone(&heartbeat.member);
             let result = shard.propose(term, Command::Heartbeat(heartbeat)).await;
             if let Ok(Ok(response)) = &result {
                 if let Some((_, member)) = member_of(&shard.log.state(), &group, &id) {

@@ -266,7 +266,8 @@ async fn new_coordinator_keeps_expired_groups_until_their_members_can_return() {
     };
     cluster.ask_coordinator(GROUP, commit).await;
     cluster.move_group(GROUP).await;
-    let (ctx, wait) = (anyone(), Duration::from_secs(30));
+    let ctx = anyone();
+    let wait = Duration::from_secs(30);
     let shard_of = |group: &str| shard_of(cluster.any().topics.known(GROUPS_TOPIC).unwrap(), group).partition;
     let names = (0..).map(|number| format!("group-{number}"));
     // The coordinator assigns the partitions of the two groups one after the other. A cleanup that is due takes place
@@ -504,7 +505,8 @@ async fn a_delayed_request_to_join_does_not_bring_a_member_back() {
 async fn a_member_whose_connection_breaks_while_it_joins_is_not_live() {
     let cluster = TestCluster::start(1).await;
     let broker = cluster.coordinator(GROUP).await;
-    let (ctx, shard) = (anyone(), broker.local_shard(GROUP).unwrap());
+    let ctx = anyone();
+    let shard = broker.local_shard(GROUP).unwrap();
     let member = MemberHeartbeat { instance: Some("worker".to_owned()), ..native("first") };
     let mut joining = Box::pin(broker.group_heartbeat(&ctx, member));
     assert!(poll!(&mut joining).is_pending());
@@ -521,7 +523,8 @@ async fn others_get_the_partitions_of_a_member_whose_connection_breaks_while_it_
     let cluster = TestCluster::start(1).await;
     cluster.create_topic(ORDERS, 2).await;
     let broker = cluster.coordinator(GROUP).await;
-    let (ctx, wait) = (anyone(), Duration::from_secs(30));
+    let ctx = anyone();
+    let wait = Duration::from_secs(30);
     let member = |id| MemberHeartbeat { session_timeout: Duration::from_secs(1800), wait, ..native(id) };
     let leaving = within(broker.group_heartbeat(&ctx, member("leaving"))).await.unwrap();
     assert_eq!(leaving.partitions.len(), 2);
@@ -531,7 +534,8 @@ async fn others_get_the_partitions_of_a_member_whose_connection_breaks_while_it_
     assert!(poll!(&mut leave).is_pending());
     drop(leave);
     let has_all = until("the other member has all partitions", async || {
-        let (epoch, wait) = (other.epoch, Duration::ZERO);
+        let epoch = other.epoch;
+        let wait = Duration::ZERO;
         let next = MemberHeartbeat { epoch, topics: None, owned: None, wait, ..member("other") };
         other = within(broker.group_heartbeat(&ctx, next)).await.unwrap();
         (other.partitions.len() == 2).then_some(())
@@ -544,7 +548,8 @@ async fn a_member_with_a_pattern_gets_new_topics() {
     let cluster = TestCluster::start(1).await;
     cluster.create_topic("orders-eu", 1).await;
     let broker = cluster.coordinator(GROUP).await;
-    let (ctx, wait) = (anyone(), Duration::from_secs(30));
+    let ctx = anyone();
+    let wait = Duration::from_secs(30);
     let pattern = |pattern: &str| Some(pattern.to_owned());
     let member = MemberHeartbeat { topics: None, pattern: pattern("orders-.*"), wait, ..native("member") };
     let joined = within(broker.group_heartbeat(&ctx, member.clone())).await.unwrap();
@@ -557,7 +562,8 @@ async fn a_member_with_a_pattern_gets_new_topics() {
         continued.partitions.iter().map(|partition| partition.topic.name.as_str()).collect();
     assert_eq!(topics, ["orders-eu", "orders-us"]);
 
-    let (epoch, wait) = (continued.epoch, Duration::ZERO);
+    let epoch = continued.epoch;
+    let wait = Duration::ZERO;
     let other = MemberHeartbeat { epoch, pattern: pattern(EVENTS), owned: None, wait, ..member.clone() };
     within(broker.group_heartbeat(&ctx, other)).await.unwrap();
     let group = within(broker.describe_group(&ctx, GROUP)).await.unwrap().unwrap();
@@ -575,11 +581,14 @@ async fn a_member_that_removes_its_pattern_keeps_the_topics_that_it_has_named() 
     cluster.create_topic(ORDERS, 1).await;
     cluster.create_topic(EVENTS, 1).await;
     let broker = cluster.coordinator(GROUP).await;
-    let (ctx, wait) = (anyone(), Duration::from_secs(30));
+    let ctx = anyone();
+    let wait = Duration::from_secs(30);
     let member = MemberHeartbeat { pattern: Some(EVENTS.to_owned()), wait, ..native("member") };
     let joined = within(broker.group_heartbeat(&ctx, member.clone())).await.unwrap();
     assert_eq!(joined.partitions.len(), 2);
-    let (epoch, pattern, wait) = (joined.epoch, Some(String::new()), Duration::ZERO);
+    let epoch = joined.epoch;
+    let pattern = Some(String::new());
+    let wait = Duration::ZERO;
     let next = MemberHeartbeat { epoch, topics: None, pattern, owned: None, wait, ..member };
     within(broker.group_heartbeat(&ctx, next)).await.unwrap();
     let group = within(broker.describe_group(&ctx, GROUP)).await.unwrap().unwrap();
@@ -652,7 +661,8 @@ async fn silent_members_are_removed_after_another_group_was_deleted() {
 async fn hundreds_of_silent_members_are_removed_together() {
     let cluster = TestCluster::start(3).await;
     let broker = cluster.coordinator(GROUP).await;
-    let (ctx, session_timeout) = (anyone(), Duration::from_secs(3));
+    let ctx = anyone();
+    let session_timeout = Duration::from_secs(3);
     let members = (0..800).map(|number| MemberHeartbeat { session_timeout, ..native(&format!("m{number}")) });
     let joined = within(join_all(members.map(|member| broker.group_heartbeat(&ctx, member)))).await;
     joined.into_iter().for_each(|member| drop(member.unwrap()));
@@ -670,7 +680,8 @@ async fn stopping_node_answers_waiting_heartbeats() {
     let cluster = TestCluster::start(1).await;
     cluster.create_topic(ORDERS, 1).await;
     let broker = cluster.coordinator(GROUP).await;
-    let (ctx, wait) = (anyone(), Duration::from_secs(30));
+    let ctx = anyone();
+    let wait = Duration::from_secs(30);
     let member = MemberHeartbeat { wait, ..native("member") };
     let joined = within(broker.group_heartbeat(&ctx, member.clone())).await.unwrap();
     let next = MemberHeartbeat { epoch: joined.epoch, topics: None, owned: None, ..member };
@@ -726,7 +737,8 @@ async fn partitions_of_a_deleted_topic_are_released_without_a_report() {
     cluster.create_topic(EVENTS, 1).await;
     let broker = cluster.coordinator(GROUP).await;
     let shard = broker.local_shard(GROUP).unwrap();
-    let (ctx, mut epoch) = (anyone(), 0);
+    let ctx = anyone();
+    let mut epoch = 0;
     let mut owns = async |partitions: usize| {
         let topics = (epoch == 0).then(|| vec![topic(ORDERS), topic(EVENTS)]);
         let heartbeat = MemberHeartbeat { epoch, topics, owned: None, ..native("member") };

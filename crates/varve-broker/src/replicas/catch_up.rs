@@ -124,7 +124,8 @@ async fn until_replaced(
         partitions = partitions.len(),
         "this node has lost its disk: it is not ready until its former replicas have been replaced"
     );
-    let (mut progress, mut since) = ((partitions.len(), 0), Instant::now());
+    let mut progress = (partitions.len(), 0);
+    let mut since = Instant::now();
     while !partitions.is_empty() {
         health.set_replacing(partitions.len());
         sleep(CHECK_INTERVAL).await;

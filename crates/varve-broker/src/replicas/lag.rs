@@ -99,7 +99,8 @@ mod tests {
     #[test]
     fn lag_is_unknown_without_a_time_and_never_negative() {
         let lag_of = |since: Option<i64>| {
-            let (node, missing_since) = (NodeId::new(1), since.map(Timestamp::new));
+            let node = NodeId::new(1);
+            let missing_since = since.map(Timestamp::new);
             let lagging = LaggingFollower { node, entries: 1, records: 1, missing_since, has_answered: true };
             lag_ms(&lagging, Timestamp::new(100_000))
         };

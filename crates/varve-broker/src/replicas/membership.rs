@@ -68,7 +68,8 @@ pub(crate) async fn manage_memberships(
     forwarder: Forwarder,
     mut changes: ReplicaChanges,
 ) {
-    let (mut metadata, mut gossip) = (view.metadata.follow(), view.gossip.changes());
+    let mut metadata = view.metadata.follow();
+    let mut gossip = view.gossip.changes();
     let mut published = topics.follow();
     let mut manager = MembershipManager::new(view, topics, forwarder);
     loop {
@@ -173,14 +174,17 @@ impl MembershipManager {
         self.reported.retain(|id, _| led.contains_key(id));
         self.transfer_pending_since.retain(|id, _| led.contains_key(id));
 
-        let (this, alive, full) = (self.view.this(), self.view.alive(), self.view.full_disks());
+        let this = self.view.this();
+        let alive = self.view.alive();
+        let full = self.view.full_disks();
         let in_maintenance = self.view.in_maintenance();
         // A node in maintenance leads only if the alternative is a full disk.
         let unfit = if full.contains(&this) { full.clone() } else { &full | &in_maintenance };
         // There is no notification when a maintenance ends.
         let mut remaining =
             if in_maintenance.is_empty() { RemainingWork::Nothing } else { RemainingWork::Transfers };
-        let (mut leading, mut transfers) = (Vec::new(), Vec::new());
+        let mut leading = Vec::new();
+        let mut transfers = Vec::new();
         let first = led.split_off(&self.next_to_change);
         for (id, LedReplica { replica, term, placement }) in first.into_iter().chain(led) {
             let is_settled = self.settle(id, &replica, placement, &alive, &full);
@@ -230,7 +234,8 @@ impl MembershipManager {
         metadata: &'a Metadata,
     ) -> (BTreeMap<PartitionId, LedReplica<'a>>, Vec<PartitionId>) {
         let this = self.view.this();
-        let (mut led, mut damaged) = (BTreeMap::new(), Vec::new());
+        let mut led = BTreeMap::new();
+        let mut damaged = Vec::new();
         for topic in self.topics.all().values() {
             for (_, id, replica) in topic.replicas() {
                 let Replica::Open(replica) = replica else { continue };
@@ -284,7 +289,8 @@ impl MembershipManager {
         let would_lose_records =
             partition.damage().is_some() && members.voters.len() > 1 && wanted == BTreeSet::from([this]);
         if self.active_changes() < CHANGES_MAX && can_complete && !would_lose_records {
-            let (partition, forwarder) = (partition.clone(), self.forwarder.clone());
+            let partition = partition.clone();
+            let forwarder = self.forwarder.clone();
             let task = self.change_tasks.spawn(async move {
                 let changed = change_members(this, &partition, &wanted, &forwarder);
                 match timeout(MEMBER_CHANGE_TIMEOUT, changed).await {
@@ -323,7 +329,8 @@ impl MembershipManager {
             self.copies.remove(&id);
             return None;
         };
-        let (generation, since) = (placement.generation, Instant::now());
+        let generation = placement.generation;
+        let since = Instant::now();
         let copy = self.copies.entry(id).or_insert(CopyProgress { generation, lag_entries, since });
         if copy.generation != generation || lag_entries < copy.lag_entries {
             *copy = CopyProgress { generation, lag_entries, since };
@@ -400,7 +407,8 @@ fn slowest_new_replica(
     alive: &BTreeSet<NodeId>,
     full: &BTreeSet<NodeId>,
 ) -> Option<(u64, NodeId)> {
-    let (members, followers) = (partition.members().ok()?, partition.followers().ok()?);
+    let members = partition.members().ok()?;
+    let followers = partition.followers().ok()?;
     let is_copied =
         |node: &NodeId| members.learners.contains(node) && alive.contains(node) && !full.contains(node);
     let new_nodes = placement.replicas.iter().copied().filter(|node| !members.voters.contains(node));
@@ -552,7 +560,8 @@ mod tests {
             };
             let (broker, id, replica, followers) =
                 until("the followers answer the leader", find_leader).await;
-            let (view, topics) = (broker.view.clone(), broker.topics.clone());
+            let view = broker.view.clone();
+            let topics = broker.topics.clone();
             let manager = MembershipManager::new(view, topics, broker.forwarder.clone());
             Self { cluster, manager, id, replica, followers }
         }
@@ -625,7 +634,8 @@ mod tests {
         let (partition, replica) = until("the replica leads", find_leader).await;
         let place = Command::PlaceReplicas { partition, replicas: vec![second], generation: 0 };
         within(topics.change_metadata(place)).await.unwrap();
-        let (wanted, forwarder) = (BTreeSet::from([second]), &cluster.brokers[&first].forwarder);
+        let wanted = BTreeSet::from([second]);
+        let forwarder = &cluster.brokers[&first].forwarder;
         assert!(!within(change_members(first, &replica, &wanted, forwarder)).await.unwrap());
         let members = replica.members().unwrap();
         assert_eq!((members.voters, members.learners), (BTreeSet::from([first]), wanted));
@@ -727,7 +737,9 @@ mod tests {
     #[tokio::test]
     async fn change_does_not_begin_while_most_of_its_voters_are_down() {
         let mut led = Led::start().await;
-        let (this, down, other) = (led.this(), led.followers[0], led.followers[1]);
+        let this = led.this();
+        let down = led.followers[0];
+        let other = led.followers[1];
         assert!(!led.begins_change(vec![this, down], &[this, other], &[]));
         assert!(led.begins_change(vec![this, other], &[this, other], &[]));
     }
@@ -735,7 +747,8 @@ mod tests {
     #[tokio::test]
     async fn change_does_not_begin_while_the_disk_of_a_new_replica_is_full() {
         let mut led = Led::start().await;
-        let (this, new_node) = (led.this(), NodeId::new(4));
+        let this = led.this();
+        let new_node = NodeId::new(4);
         assert!(!led.begins_change(vec![this, new_node], &[this, new_node], &[new_node]));
         assert!(led.begins_change(vec![this, new_node], &[this, new_node], &[this]));
     }
@@ -753,7 +766,8 @@ mod tests {
             let place = Command::PlaceReplicas { partition, replicas, generation: 0 };
             within(broker.topics.change_metadata(place)).await.unwrap();
         }
-        let (view, topics) = (broker.view.clone(), broker.topics.clone());
+        let view = broker.view.clone();
+        let topics = broker.topics.clone();
         let mut manager = MembershipManager::new(view, topics, broker.forwarder.clone());
         let mut begun = BTreeSet::new();
         let begin_and_give_up = async || {
@@ -808,20 +822,23 @@ mod tests {
     async fn new_replica_that_never_catches_up_has_stalled() {
         let cluster = TestCluster::start(1).await;
         let (partition, replica) = create_replica(&cluster).await;
-        let (broker, new_node) = (cluster.any(), NodeId::new(2));
+        let broker = cluster.any();
+        let new_node = NodeId::new(2);
         within(broker.topics.change_metadata(register("node-2"))).await.unwrap();
         let replicas = vec![broker.view.this(), new_node];
         let place = Command::PlaceReplicas { partition, replicas, generation: 0 };
         within(broker.topics.change_metadata(place)).await.unwrap();
         let placement = broker.view.state().placement(partition).unwrap().clone();
-        let (alive, full) = (broker.view.alive(), BTreeSet::new());
+        let alive = broker.view.alive();
+        let full = BTreeSet::new();
         let is_copied = async || {
             let (lag_entries, _) = slowest_new_replica(&replica, &placement, &alive, &full)?;
             (lag_entries < u64::MAX).then_some(())
         };
         until("the leader copies its log to node 2", is_copied).await;
 
-        let (view, topics) = (broker.view.clone(), broker.topics.clone());
+        let view = broker.view.clone();
+        let topics = broker.topics.clone();
         let mut manager = MembershipManager::new(view, topics, broker.forwarder.clone());
         let stalled = |manager: &mut MembershipManager| {
             manager.stalled_replica(partition, &replica, &placement, &alive, &full)
@@ -840,7 +857,8 @@ mod tests {
     #[tokio::test]
     async fn damaged_replica_does_not_become_the_only_one() {
         let mut led = Led::start().await;
-        let (this, alive) = (led.this(), [led.this(), led.followers[0], led.followers[1]]);
+        let this = led.this();
+        let alive = [led.this(), led.followers[0], led.followers[1]];
         led.replica.mark_damaged();
         assert!(!led.begins_change(vec![this], &alive, &[]));
     }

@@ -109,7 +109,8 @@ impl Reconciler {
             }
             self.reconcile();
         }
-        let (view, published) = (self.store.view.clone(), self.published.subscribe());
+        let view = self.store.view.clone();
+        let published = self.published.subscribe();
         let topics = Topics::new(view, self.defaults.clone(), published, self.traffic.clone());
         (topics, self.run())
     }
@@ -341,8 +342,9 @@ impl Reconciler {
             Some((name, topic))
         });
         let topics = Arc::new(topics.collect::<TopicMap>());
-        let (revision, opening, shard_logs) =
-            (self.revision, Arc::new(opening), Arc::new(self.shard_logs.clone()));
+        let revision = self.revision;
+        let opening = Arc::new(opening);
+        let shard_logs = Arc::new(self.shard_logs.clone());
         self.published.send_replace(PublishedTopics { revision, opening, topics, shard_logs });
         self.has_changed = false;
     }
@@ -457,8 +459,10 @@ mod tests {
     async fn start_waits_for_one_attempt_to_open_each_replica() {
         let cluster = TestCluster::start(1).await;
         cluster.create_topic("events", 2).await;
-        let (store, defaults) = (cluster.replica_store(), cluster.any().topics.defaults().clone());
-        let (changes, state) = (ReplicaChanges::new(&store.peers, &store.storage), store.view.state());
+        let store = cluster.replica_store();
+        let defaults = cluster.any().topics.defaults().clone();
+        let changes = ReplicaChanges::new(&store.peers, &store.storage);
+        let state = store.view.state();
         let mut reconciler = Reconciler::new(store, defaults, changes);
         reconciler.update_wanted(&state);
         let ids: Vec<PartitionId> = reconciler.wanted.keys().copied().collect();
@@ -506,7 +510,8 @@ mod tests {
     #[tokio::test]
     async fn replica_that_may_be_newer_than_the_metadata_is_quarantined() {
         let cluster = TestCluster::start(1).await;
-        let (id, lost) = (PartitionId::new(1), NodeId::new(2));
+        let id = PartitionId::new(1);
+        let lost = NodeId::new(2);
         let mut reconciler = reconciler_with(&cluster, id);
         let mut metadata = Metadata::default();
         let create = create_topic("events", 1, 1, vec![lost]);
@@ -519,7 +524,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn retry_pauses_double_until_the_circumstances_change() {
-        let (id, mut retries) = (PartitionId::new(1), Retries::default());
+        let id = PartitionId::new(1);
+        let mut retries = Retries::default();
         assert!(retries.is_due(id, SOUND));
         let mut pause = REOPEN_PAUSE_MIN;
         for _ in 0..12 {
@@ -544,7 +550,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn replica_that_stops_each_time_is_opened_after_growing_pauses() {
-        let (id, mut retries) = (PartitionId::new(1), Retries::default());
+        let id = PartitionId::new(1);
+        let mut retries = Retries::default();
         retries.stopped(id, SOUND);
         assert!(retries.is_due(id, SOUND), "the first time at once");
         let mut pause = REOPEN_PAUSE_MIN;

@@ -62,7 +62,8 @@ pub(crate) async fn apply_retention(topics: Topics, peers: Peers, every: Duratio
     loop {
         rounds.tick().await;
         for (target, replica) in topics.open_replicas() {
-            let (topic, partition) = (&target.topic.name, target.partition);
+            let topic = &target.topic.name;
+            let partition = target.partition;
             let now = peers.retention_time(Duration::from_millis(target.topic.settings.retention_ms));
             // On a full disk, a trim waits for the space that those of other partitions can free.
             match timeout(RETENTION_TRIM_TIMEOUT, replica.apply_retention(now)).await {

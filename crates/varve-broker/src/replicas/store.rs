@@ -102,13 +102,16 @@ impl ReplicaStore {
             min_leader_term,
             sole_voter,
         };
-        let (env, storage, peers) = (&self.env, &self.storage, &self.peers);
+        let env = &self.env;
+        let storage = &self.storage;
+        let peers = &self.peers;
         let mut shard_log = None;
         let opened = match kind {
             _ if conditions.is_damaged => Partition::open_damaged(env, storage, id, settings).await,
             TopicKind::Records => Partition::join(env, storage, id, peers, settings, &group).await,
             TopicKind::Groups => {
-                let (initial, log_settings) = (ShardState::default(), shard_log_settings());
+                let initial = ShardState::default();
+                let log_settings = shard_log_settings();
                 match ShardLog::join_with(env, storage, id, peers, &group, initial, log_settings).await {
                     Ok(log) => {
                         let partition = log.partition().clone();
@@ -143,7 +146,8 @@ impl ReplicaStore {
     /// Quarantines the replica of the former group of a partition that starts again without records, and deletes its
     /// vote, so that this node can start the group.
     async fn set_former_aside(&self, id: PartitionId, wanted: &WantedReplica) -> Result<(), OpenError> {
-        let (storage, wanted) = (self.storage.clone(), wanted.clone());
+        let storage = self.storage.clone();
+        let wanted = wanted.clone();
         let set_aside = move || {
             let last = match storage.open_partition(id, PartitionConfig::default()) {
                 Ok(log) => log.last_log_id(),
@@ -196,7 +200,8 @@ impl ReplicaStore {
     /// Returns once the node should no longer have this replica of the partition. Soon after that, it can be selected
     /// for a new one, and must have removed the old one by then.
     async fn wait_until_moved_away(&self, id: PartitionId) {
-        let (this, mut metadata) = (self.view.this(), self.view.metadata.follow());
+        let this = self.view.this();
+        let mut metadata = self.view.metadata.follow();
         // The node on which the partition starts again replaces its former replica at once.
         let starts_again_here =
             |placement: &Placement| placement.first_term.is_some() && placement.replicas.contains(&this);
@@ -216,7 +221,9 @@ impl ReplicaStore {
             return true;
         }
         let Ok(members) = partition.members() else { return false };
-        let (this, alive, state) = (self.view.this(), self.view.alive(), self.view.state());
+        let this = self.view.this();
+        let alive = self.view.alive();
+        let state = self.view.state();
         let Some(placement) = state.placement(id) else { return false };
         let is_sound =
             |node: &NodeId| *node != this && alive.contains(node) && !placement.damaged.contains(node);
@@ -472,7 +479,8 @@ mod tests {
     async fn vote_that_is_left_of_a_deleted_partition_is_deleted() {
         let cluster = TestCluster::start(1).await;
         cluster.create_topic("events", 1).await;
-        let (broker, store) = (cluster.any(), cluster.replica_store());
+        let broker = cluster.any();
+        let store = cluster.replica_store();
         let id = broker.topics.known("events").unwrap().partition(0).unwrap().id().unwrap();
         within(broker.topics.delete(TopicName::new("events").unwrap())).await.unwrap();
         let votes = store.storage.votes();
@@ -489,7 +497,8 @@ mod tests {
     #[tokio::test]
     async fn partition_that_the_controller_may_have_forgotten_is_kept() {
         let cluster = TestCluster::start(1).await;
-        let (store, id) = (cluster.replica_store(), PartitionId::new(77));
+        let store = cluster.replica_store();
+        let id = PartitionId::new(77);
         drop(store.storage.create_partition(id, PartitionConfig::default()).unwrap());
         let mut state = MetadataState::default();
         for command in [register("node-1"), Command::RecoverController { lost: Vec::new() }] {
@@ -503,7 +512,8 @@ mod tests {
     async fn replica_that_the_node_should_have_again_is_not_removed() {
         let cluster = TestCluster::start(3).await;
         cluster.create_topic("events", 1).await;
-        let (broker, store) = (cluster.any(), cluster.replica_store());
+        let broker = cluster.any();
+        let store = cluster.replica_store();
         let find_replica = async || {
             let target = broker.topics.known("events")?.partition(0).ok()?;
             let is_open = matches!(target.replica(), Replica::Open(_));
@@ -518,7 +528,8 @@ mod tests {
     #[tokio::test]
     async fn replica_that_could_not_be_opened_on_a_full_disk_is_not_quarantined() {
         let cluster = TestCluster::start(1).await;
-        let (store, id) = (cluster.replica_store(), PartitionId::new(77));
+        let store = cluster.replica_store();
+        let id = PartitionId::new(77);
         drop(store.storage.create_partition(id, PartitionConfig::default()).unwrap());
         let source = Arc::new(io::Error::from(io::ErrorKind::StorageFull));
         let error = OpenError::File(FileError { action: "create", path: PathBuf::new(), source });
@@ -531,7 +542,8 @@ mod tests {
     #[tokio::test]
     async fn closed_replica_that_was_to_be_opened_again_is_not_quarantined() {
         let cluster = TestCluster::start(1).await;
-        let (store, id) = (cluster.replica_store(), PartitionId::new(77));
+        let store = cluster.replica_store();
+        let id = PartitionId::new(77);
         drop(store.storage.create_partition(id, PartitionConfig::default()).unwrap());
         store.storage.close_partition(id).unwrap();
         let closed = Replica::Failed(Arc::new(OpenReplicaError::Failed { id }));

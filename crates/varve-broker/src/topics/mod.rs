@@ -155,7 +155,9 @@ impl Topics {
     /// reported leader, even after it has lost its majority.
     #[must_use]
     pub fn lost_leaderships(&self) -> Vec<PartitionId> {
-        let (all, state, this) = (self.all(), self.view.state(), self.view.this());
+        let all = self.all();
+        let state = self.view.state();
+        let this = self.view.this();
         let was_leader = |id| state.placement(id).is_some_and(|placement| placement.leader == Some(this));
         let lost = all.values().flat_map(|topic| topic.replicas()).filter_map(|(_, id, replica)| {
             let has_leader =
@@ -279,7 +281,8 @@ impl Topics {
     /// If the metadata refuse the change.
     pub async fn alter(&self, name: TopicName, change: TopicChange) -> Result<Arc<Topic>, ApiError> {
         let TopicChange { partitions, replication_factor, settings } = change;
-        let (topic, alive) = (name.as_str().to_owned(), self.preferred_nodes());
+        let topic = name.as_str().to_owned();
+        let alive = self.preferred_nodes();
         self.change_metadata(Command::AlterTopic { topic, partitions, replication_factor, settings, alive })
             .await?;
         if partitions.is_some() {

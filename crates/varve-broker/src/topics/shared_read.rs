@@ -41,7 +41,8 @@ impl SharedRead {
             }
             sleep_until(last.began + METADATA_READ_INTERVAL).await;
         }
-        let (began, calls_before) = (Instant::now(), self.calls.load(Ordering::Acquire));
+        let began = Instant::now();
+        let calls_before = self.calls.load(Ordering::Acquire);
         // The read has the full time, however long this caller has waited. Otherwise, after one slow read, each of the
         // waiting callers would begin one that it has no time to complete.
         let outcome = timeout(METADATA_TIMEOUT, read).await.ok();
@@ -59,7 +60,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn concurrent_callers_share_a_read_that_begins_after_their_calls() {
-        let (shared, reads) = (SharedRead::default(), AtomicU64::new(0));
+        let shared = SharedRead::default();
+        let reads = AtomicU64::new(0);
         let call = || async {
             let before = reads.load(Ordering::Relaxed);
             let read = async {

@@ -79,7 +79,8 @@ impl Topic {
         replicas: Vec<Replica>,
         traffic: Arc<TopicTraffic>,
     ) -> Self {
-        let (unkeyed, deleted) = (AtomicU32::new(0), CancellationToken::new());
+        let unkeyed = AtomicU32::new(0);
+        let deleted = CancellationToken::new();
         let partition_count = Arc::new(watch::Sender::new(count(&replicas)));
         Self { name, id, definition, settings, traffic, replicas, unkeyed, partition_count, deleted }
     }
@@ -120,7 +121,8 @@ impl Topic {
         if partition < self.partition_count() {
             return Ok(TopicPartition { topic: Arc::clone(self), partition });
         }
-        let (name, count) = (&self.name, self.partition_count());
+        let name = &self.name;
+        let count = self.partition_count();
         let message = format!("topic {name} has no partition {partition}: it has {count}, from 0 on");
         Err(ApiError::new(Reason::PartitionNotFound, message)
             .with(meta::TOPIC, name)

@@ -186,7 +186,8 @@ impl Verifier {
 
     /// The text form, which is that of PostgreSQL: `SCRAM-SHA-256$4096:SALT$STORED_KEY:SERVER_KEY`.
     pub(crate) fn to_text(&self) -> String {
-        let (mechanism, iterations) = (self.hash.mechanism(), self.iterations);
+        let mechanism = self.hash.mechanism();
+        let iterations = self.iterations;
         let [salt, stored_key, server_key] =
             [&self.salt, &self.stored_key, &self.server_key].map(|bytes| BASE64.encode(bytes));
         format!("{mechanism}${iterations}:{salt}${stored_key}:{server_key}")
@@ -364,7 +365,8 @@ mod tests {
     ) -> Result<String, ScramError> {
         let hash = verifier.hash;
         let first = parse(first).unwrap();
-        let (header, bare) = (BASE64.encode(&first.gs2_header), first.bare.clone());
+        let header = BASE64.encode(&first.gs2_header);
+        let bare = first.bare.clone();
         let (exchange, answer) = ScramExchange::start(first, verifier, b"new");
         let fields: Vec<&str> = answer.split(',').map(|field| &field[2..]).collect();
         let salt = BASE64.decode(fields[1]).unwrap();
@@ -388,7 +390,8 @@ mod tests {
         // The nonce of the example is not Base64, which the server otherwise uses.
         let nonce = format!("{}{SERVER_NONCE}", first.nonce);
         let answer = format!("r={nonce},s={SALT},i=4096");
-        let (verifier, gs2_header) = (verifier(ScramHash::Sha256), first.gs2_header);
+        let verifier = verifier(ScramHash::Sha256);
+        let gs2_header = first.gs2_header;
         let auth_message = format!("{},{answer}", first.bare);
         let exchange = ScramExchange { verifier, gs2_header, nonce, auth_message };
         let last = format!("c=biws,r={},p={PROOF}", exchange.nonce);

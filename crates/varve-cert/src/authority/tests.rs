@@ -117,7 +117,8 @@ fn a_certificate_ends_before_its_ca() {
 /// While a CA is replaced, its file contains the old CA and the new one.
 #[test]
 fn a_ca_can_be_loaded_from_a_file_with_several() {
-    let (old, new) = (authority(), authority());
+    let old = authority();
+    let new = authority();
     let both = format!("{}{}", old.certificate_pem(), new.certificate_pem());
     for created in [&old, &new] {
         let read = Authority::from_pem(&both, &created.key()).unwrap();
@@ -135,7 +136,8 @@ fn of_two_ca_certificates_with_the_same_key_the_last_to_expire_is_used() {
     let renewed_at = now() + Duration::from_secs(86_400);
     (params.not_before, params.not_after) = Validity::AUTHORITY.period_from(renewed_at).unwrap();
     let renewed = params.self_signed(&key_pair(old.key().as_str()).unwrap()).unwrap();
-    let (old_pem, renewed_pem) = (old.certificate_pem(), renewed.pem());
+    let old_pem = old.certificate_pem();
+    let renewed_pem = renewed.pem();
     for both in [format!("{old_pem}{renewed_pem}"), format!("{renewed_pem}{old_pem}")] {
         let read = Authority::from_pem(&both, &old.key()).unwrap();
         assert_eq!(read.certificate_der(), renewed.der().to_vec());

@@ -56,7 +56,8 @@ fn existing_files_are_only_replaced_on_request() {
 fn other_trusted_cas_are_kept() {
     let temporary = tempfile::tempdir().unwrap();
     let dir = CertificateDir::create(temporary.path()).unwrap();
-    let (old, new) = (authority(), authority());
+    let old = authority();
+    let new = authority();
     let both = format!("{}{}", old.certificate_pem(), new.certificate_pem());
     fs::write(dir.file(AUTHORITY_FILE), &both).unwrap();
     for existing in [Existing::Refuse, Existing::Replace] {

@@ -78,7 +78,8 @@ fn invalid_node_uris_are_rejected() {
         ["varve://Prod/node/a", "VARVE://prod/node/a", "varve:root", "varve://prod/client/a", "varve:"]
     {
         let certificate = certificate_with(&[named("alice")], vec![uri(text)]);
-        let (subject, node) = (subject_of(&certificate), node_of(&certificate));
+        let subject = subject_of(&certificate);
+        let node = node_of(&certificate);
         assert!(matches!(subject, Err(IdentityError::NodeUri { .. })), "{text}: {subject:?}");
         assert!(matches!(node, Err(IdentityError::NodeUri { .. })), "{text}: {node:?}");
     }

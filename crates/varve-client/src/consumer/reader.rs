@@ -240,7 +240,8 @@ impl PartitionReader {
             Ok(opened) => opened,
             Err(error) => return error.into(),
         };
-        let (mut lag, opened_at) = (LagCheck::new(self.high_watermark), Instant::now());
+        let mut lag = LagCheck::new(self.high_watermark);
+        let opened_at = Instant::now();
         let silence_max = self.heartbeat_interval * HEARTBEATS_MISSED_MAX;
         loop {
             let frames_before = received_frames.get();
@@ -395,7 +396,8 @@ impl PartitionReader {
     ) -> Result<Option<ConsumedBatch>, ClientError> {
         let batch = Batch::decode(encoded.data)
             .map_err(|error| ClientError::Damaged { partition: self.partition, source: Arc::new(error) })?;
-        let (base, last) = (batch.base_offset(), batch.last_offset());
+        let base = batch.base_offset();
+        let last = batch.last_offset();
         let start = match self.position {
             Position::Start | Position::Since(_) => base.max(log_start),
             Position::At(next) if self.clamp => next.max(base).max(log_start),
@@ -500,7 +502,9 @@ impl LagCheck {
         let Position::At(next) = reader.position else { return None };
         // A request that is not answered by now is cancelled.
         let answer = std::mem::take(&mut self.leader_tail).try_join_next();
-        let (client, topic, partition) = (reader.client.clone(), reader.topic.clone(), reader.partition);
+        let client = reader.client.clone();
+        let topic = reader.topic.clone();
+        let partition = reader.partition;
         self.leader_tail.spawn(async move {
             // A linearizable read, so that a former leader cannot answer.
             client.get_tail(topic.as_str(), partition, ReadConsistency::Linearizable).await

@@ -235,7 +235,8 @@ impl TopicReader {
     /// Returns the log start offset and the high watermark of a partition. The leader is asked, since a follower may
     /// lag behind acknowledged records. Without a leader, the values of a follower have to suffice.
     async fn tail(&self, partition: u32) -> Result<GetTailResponse, ClientError> {
-        let (client, topic) = (&self.options.client, self.topic.as_str());
+        let client = &self.options.client;
+        let topic = self.topic.as_str();
         let leader_timeout = self.options.leader_timeout;
         let deadline = leader_timeout.map_or(client.deadline(), |timeout| Instant::now() + timeout);
         let lacks_leader = || {

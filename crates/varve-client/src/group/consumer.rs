@@ -460,8 +460,10 @@ impl GroupConsumer {
         // of its topics.
         for partitions in new_by_topic.into_values() {
             let pause = partitions.keys().filter_map(|partition| self.next_pause(partition)).max();
-            let (options, offsets) = (self.options.clone(), self.offsets.clone());
-            let (existing_topics, sender) = (Arc::clone(&self.existing_topics), self.start_sender.clone());
+            let options = self.options.clone();
+            let offsets = self.offsets.clone();
+            let existing_topics = Arc::clone(&self.existing_topics);
+            let sender = self.start_sender.clone();
             self.tasks.spawn(async move {
                 let search = async {
                     if let Some(pause) = pause {
@@ -516,7 +518,8 @@ impl GroupConsumer {
         pause: Option<Duration>,
     ) {
         self.last_reader += 1;
-        let (number, sender) = (self.last_reader, self.sender.clone());
+        let number = self.last_reader;
+        let sender = self.sender.clone();
         // The reader does not clamp offsets, because the consumer has to know where it continues: see
         // `handle_read_error`.
         let reader = PartitionReader::new(
@@ -555,7 +558,8 @@ async fn find_existing_topics(options: &GroupBuilder) -> Result<ExistingTopics, 
     if matches!(options.from, ReadFrom::Start | ReadFrom::Time(_)) {
         return Ok(ExistingTopics::default());
     }
-    let (client, mut existing) = (&options.client, BTreeMap::new());
+    let client = &options.client;
+    let mut existing = BTreeMap::new();
     for topic in &options.topics {
         // The cached metadata may lack partitions, or belong to a deleted topic.
         client.mark_topic_stale(topic);
@@ -594,7 +598,8 @@ async fn find_start_positions(
     }
     let mut positions = positions.ready_chunks(POSITIONS_AT_ONCE);
     while let Some(ready) = positions.next().await {
-        let (mut found, mut uncommitted) = (Vec::with_capacity(ready.len()), Vec::new());
+        let mut found = Vec::with_capacity(ready.len());
+        let mut uncommitted = Vec::new();
         let mut failed: Option<FailedSearch> = None;
         for (partition, topic_id, position) in ready {
             match position {

@@ -114,7 +114,8 @@ impl Client {
         to: ReadFrom,
     ) -> Result<Offset, ResetError> {
         let tail = self.get_tail(topic.as_str(), partition, v1::ReadConsistency::Linearizable).await?;
-        let (start, end) = (Offset::new(tail.log_start_offset), Offset::new(tail.high_watermark));
+        let start = Offset::new(tail.log_start_offset);
+        let end = Offset::new(tail.high_watermark);
         Ok(match to {
             ReadFrom::Start => start,
             ReadFrom::End => end,

@@ -314,7 +314,8 @@ fn push_record(
         && record.headers.len() < RECORD_HEADERS_MAX;
     let trace = open.span.context().filter(|_| has_room && !record.is_traced());
     let trace = trace.map(TraceContext::to_traceparent);
-    let (key, value) = (record.key.as_deref(), record.value.as_deref());
+    let key = record.key.as_deref();
+    let value = record.value.as_deref();
     if record.headers.is_empty() && trace.is_none() {
         return builder.push(create_time, key, value, &[]);
     }

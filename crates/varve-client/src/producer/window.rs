@@ -221,7 +221,8 @@ impl Window {
     /// Handles the end of the stream. Unanswered batches may have been appended, depending on the error.
     /// Returns the batches that failed.
     pub(crate) fn stream_ended(&mut self, error: &ApiError) -> Vec<InFlightBatch> {
-        let (rejected, sent) = (self.rejected, self.sent);
+        let rejected = self.rejected;
+        let sent = self.sent;
         for batch in self.batches.range_mut(rejected..sent) {
             batch.maybe_appended |= error.may_have_happened();
             batch.last_error = Some(error.clone());

@@ -132,7 +132,8 @@ impl ChannelPool {
             }
             self.0.swap_remove(found);
         }
-        let (channel, calls) = (open()?, CallCounter::default());
+        let channel = open()?;
+        let calls = CallCounter::default();
         let call = calls.begin();
         self.0.push((channel.clone(), calls));
         Ok((channel, call))

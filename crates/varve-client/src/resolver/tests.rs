@@ -92,7 +92,8 @@ async fn switch_from_reports_untried_servers() {
 #[tokio::test]
 async fn drops_the_channels_of_removed_servers() {
     let resolver = knowing(&["a:1", "b:1"]);
-    let (a, b): (Arc<str>, Arc<str>) = ("a:1".into(), "b:1".into());
+    let a: Arc<str> = "a:1".into();
+    let b: Arc<str> = "b:1".into();
     let (_, _call_of_a) = resolver.begin_call(&a).expect("a valid address");
     let (_, _call_of_b) = resolver.begin_call(&b).expect("a valid address");
     resolver.update(&servers(&["a:1", "c:1"]), "a:1");
@@ -106,7 +107,8 @@ async fn each_consumer_reads_on_its_own_connections() {
     let a: Arc<str> = "a:1".into();
     let begin = |consumer: &Arc<ReadAhead>| resolver.begin_read(&a, consumer).expect("a valid address").1;
     let connections = || resolver.state().channels[&a].counts().1;
-    let (first, second) = (Arc::default(), Arc::default());
+    let first = Arc::default();
+    let second = Arc::default();
     drop((begin(&first), begin(&first)));
     assert_eq!(connections(), 1);
     drop(begin(&second));
@@ -209,7 +211,9 @@ async fn other_responses_only_add_servers_while_watching() {
 async fn server_down_resolves_for_servers_that_were_alive() {
     let resolver = knowing(&["a:1", "b:1", "!c:1"]);
     let down = |addr: &str| resolver.server_down(&addr.into());
-    let (a, b, c) = (down("a:1"), down("b:1"), down("c:1"));
+    let a = down("a:1");
+    let b = down("b:1");
+    let c = down("c:1");
     let leaves = resolver.server_leaving(&"b:1".into());
     tokio::pin!(a, b, c, leaves);
     resolver.update(&servers(&["!a:1", "-b:1", "!c:1"]), "b:1");

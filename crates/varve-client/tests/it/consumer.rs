@@ -386,7 +386,8 @@ async fn the_retry_timeout_starts_when_silence_is_detected() {
     within(async {
         let (cluster, client) = filled_three().await;
         cluster.state().consume_faults.push_back(ConsumeFault::SilentAfter(1));
-        let (heartbeat, retry) = (Duration::from_secs(1), Duration::from_secs(2));
+        let heartbeat = Duration::from_secs(1);
+        let retry = Duration::from_secs(2);
         let consumer = client.consumer(TOPIC).until_offset(Offset::new(100));
         let consumer = consumer
             .heartbeat_interval(heartbeat)

@@ -291,7 +291,8 @@ impl FakeCluster {
         let log = LogServiceServer::new(node.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX);
         let log = log.max_encoding_message_size(MESSAGE_BYTES_MAX);
         let (health, health_service) = tonic_health::server::health_reporter();
-        let (shared, answering) = (self.shared.clone(), self.shared.clone());
+        let shared = self.shared.clone();
+        let answering = self.shared.clone();
         let router = tonic::transport::Server::builder()
             .initial_stream_window_size(8 * 1024 * 1024)
             .initial_connection_window_size(32 * 1024 * 1024)

@@ -25,7 +25,9 @@ impl Pki {
     /// hour.
     pub(crate) fn server(&self, addresses: &[&str], age: Duration) -> ServerTls {
         let files = self.files(self.0.issue_node("varve", "node", addresses, age));
-        let (peer, crl, min_version) = (files.clone(), None, TlsVersion::default());
+        let peer = files.clone();
+        let crl = None;
+        let min_version = TlsVersion::default();
         ServerTls::open(ServerTlsSettings { server: files, peer, crl, min_version }).expect("valid TLS files")
     }
 

@@ -403,7 +403,8 @@ async fn waits_for_a_new_leader() {
 #[tokio::test]
 async fn records_never_reach_another_cluster() {
     within(async {
-        let (cluster, other) = (FakeCluster::start(2, 1).await, FakeCluster::start(1, 1).await);
+        let cluster = FakeCluster::start(2, 1).await;
+        let other = FakeCluster::start(1, 1).await;
         other.state().cluster_id = "other";
         cluster.change_server(0, |leader| leader.rpc_addr = other.addrs[0].to_string());
         let producer = connect(&cluster).await.producer(TOPIC).build().await.expect("the topic exists");
@@ -861,7 +862,8 @@ async fn a_producer_is_closed_when_its_runtime_ends() {
         let client = connect(&cluster).await;
         let producer = client.producer(TOPIC).linger(Duration::from_secs(3600)).in_flight_bytes(1);
         let producer = Arc::new(producer.build().await.expect("the topic exists"));
-        let (runtime, sender) = (another_runtime(), Arc::clone(&producer));
+        let runtime = another_runtime();
+        let sender = Arc::clone(&producer);
         cluster.hold_answers();
         let sent = runtime.spawn(async move { sender.send(ProducerRecord::new("lost")).await });
         let lost = sent.await.expect("the task ends without a panic").expect("the record is accepted");

@@ -140,7 +140,8 @@ async fn a_client_outlives_the_runtime_in_which_it_connected() {
     within(async {
         let mut cluster = FakeCluster::start(3, 1).await;
         cluster.lead(0, Some(2));
-        let (runtime, address) = (another_runtime(), cluster.address());
+        let runtime = another_runtime();
+        let address = cluster.address();
         let client = runtime.spawn(async move { with_short_timeouts().connect(&address).await });
         let client = client.await.expect("the task ends without a panic").expect("the cluster is up");
         until(|| cluster.watchers() == 1).await;
@@ -201,7 +202,8 @@ async fn resolves_a_name_again_after_all_addresses_failed() {
         let mut cluster = FakeCluster::start(2, 1).await;
         cluster.kill(0).await;
         cluster.lead(0, Some(1));
-        let (dead, alive) = (vec![cluster.addrs[0]], vec![cluster.addrs[1]]);
+        let dead = vec![cluster.addrs[0]];
+        let alive = vec![cluster.addrs[1]];
         let names = Names::new(vec![dead.clone(), dead, alive]);
         let client = with_short_timeouts().lookup(names.clone()).connect("varve://cluster.example").await;
         append(&client.expect("the cluster is up after the second lookup")).await;

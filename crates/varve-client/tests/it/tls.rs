@@ -27,7 +27,8 @@ async fn refused(builder: ClientBuilder, addr: impl ToString, problem: TlsProble
 #[tokio::test]
 async fn produces_and_consumes_over_tls() {
     within(async {
-        let (pki, cluster) = (Pki::new(), FakeCluster::start(1, 1).await);
+        let pki = Pki::new();
+        let cluster = FakeCluster::start(1, 1).await;
         let front = TlsFront::start(pki.server(&["127.0.0.1"], NEW), cluster.addrs[0]).await;
         let builder = Client::builder().tls(open(pki.client(&pki)));
         let client = builder.connect(&front.addr.to_string()).await.expect("the handshake succeeds");
@@ -42,7 +43,8 @@ async fn produces_and_consumes_over_tls() {
 #[tokio::test]
 async fn rejects_a_server_of_another_authority() {
     within(async {
-        let (pki, cluster) = (Pki::new(), FakeCluster::start(1, 1).await);
+        let pki = Pki::new();
+        let cluster = FakeCluster::start(1, 1).await;
         let front = TlsFront::start(Pki::new().server(&["127.0.0.1"], NEW), cluster.addrs[0]).await;
         let builder = Client::builder().tls(open(pki.client(&pki)));
         let error = refused(builder, front.addr, TlsProblem::ServerUntrusted).await;
@@ -54,7 +56,8 @@ async fn rejects_a_server_of_another_authority() {
 #[tokio::test]
 async fn rejects_an_expired_certificate() {
     within(async {
-        let (pki, cluster) = (Pki::new(), FakeCluster::start(1, 1).await);
+        let pki = Pki::new();
+        let cluster = FakeCluster::start(1, 1).await;
         let front = TlsFront::start(pki.server(&["127.0.0.1"], EXPIRED), cluster.addrs[0]).await;
         let tls = open(pki.client(&pki));
         let error = refused(Client::builder().tls(tls), front.addr, TlsProblem::ServerUntrusted).await;
@@ -66,7 +69,8 @@ async fn rejects_an_expired_certificate() {
 #[tokio::test]
 async fn rejects_another_server_name_unless_configured() {
     within(async {
-        let (pki, cluster) = (Pki::new(), FakeCluster::start(1, 1).await);
+        let pki = Pki::new();
+        let cluster = FakeCluster::start(1, 1).await;
         let front = TlsFront::start(pki.server(&["varve.example"], NEW), cluster.addrs[0]).await;
         let mut settings = pki.client(&pki);
         let builder = || Client::builder().tls(open(settings.clone()));
@@ -82,7 +86,8 @@ async fn rejects_another_server_name_unless_configured() {
 #[tokio::test]
 async fn reports_that_the_server_rejects_the_client_certificate() {
     within(async {
-        let (pki, cluster) = (Pki::new(), FakeCluster::start(1, 1).await);
+        let pki = Pki::new();
+        let cluster = FakeCluster::start(1, 1).await;
         let front = TlsFront::start(pki.server(&["127.0.0.1"], NEW), cluster.addrs[0]).await;
         let builder = Client::builder().tls(open(Pki::new().client(&pki)));
         let error = refused(builder, front.addr, TlsProblem::ClientRefused).await;
@@ -94,7 +99,8 @@ async fn reports_that_the_server_rejects_the_client_certificate() {
 #[tokio::test]
 async fn distinguishes_a_plaintext_server_from_an_unreachable_one() {
     within(async {
-        let (pki, cluster) = (Pki::new(), FakeCluster::start(1, 1).await);
+        let pki = Pki::new();
+        let cluster = FakeCluster::start(1, 1).await;
         let tls = open(pki.client(&pki));
         let error = refused(Client::builder().tls(tls), cluster.addrs[0], TlsProblem::ServerWithoutTls).await;
         assert!(error.contains("does not use TLS"), "{error}");
@@ -105,7 +111,8 @@ async fn distinguishes_a_plaintext_server_from_an_unreachable_one() {
 #[tokio::test]
 async fn reports_that_the_server_requires_tls() {
     within(async {
-        let (pki, cluster) = (Pki::new(), FakeCluster::start(1, 1).await);
+        let pki = Pki::new();
+        let cluster = FakeCluster::start(1, 1).await;
         let front = TlsFront::start(pki.server(&["127.0.0.1"], NEW), cluster.addrs[0]).await;
         let error = refused(Client::builder(), front.addr, TlsProblem::ServerRequiresTls).await;
         assert!(error.contains("requires TLS"), "{error}");
@@ -141,7 +148,9 @@ async fn retries_if_the_connection_closes_during_the_handshake() {
 #[tokio::test]
 async fn uses_another_server_if_one_is_not_trusted() {
     within(async {
-        let (pki, other, cluster) = (Pki::new(), Pki::new(), FakeCluster::start(2, 1).await);
+        let pki = Pki::new();
+        let other = Pki::new();
+        let cluster = FakeCluster::start(2, 1).await;
         let strange = TlsFront::start(other.server(&["127.0.0.1"], NEW), cluster.addrs[0]).await;
         let good = TlsFront::start(pki.server(&["127.0.0.1"], NEW), cluster.addrs[1]).await;
         cluster.change_server(0, |member| member.rpc_addr = strange.addr.to_string());
@@ -164,8 +173,11 @@ async fn uses_another_server_if_one_is_not_trusted() {
 #[tokio::test]
 async fn pauses_between_attempts_while_no_server_is_trusted() {
     within(async {
-        let (pki, other, cluster) = (Pki::new(), Pki::new(), FakeCluster::start(2, 1).await);
-        let (mut trusted, mut strange) = (Vec::new(), Vec::new());
+        let pki = Pki::new();
+        let other = Pki::new();
+        let cluster = FakeCluster::start(2, 1).await;
+        let mut trusted = Vec::new();
+        let mut strange = Vec::new();
         for (server, addr) in cluster.addrs.iter().enumerate() {
             let front = TlsFront::start(pki.server(&["127.0.0.1"], NEW), *addr).await;
             cluster.change_server(server, |member| member.rpc_addr = front.addr.to_string());
@@ -190,7 +202,9 @@ async fn pauses_between_attempts_while_no_server_is_trusted() {
 #[tokio::test]
 async fn pauses_between_attempts_if_the_picker_insists_on_a_server_that_is_not_trusted() {
     within(async {
-        let (pki, other, cluster) = (Pki::new(), Pki::new(), FakeCluster::start(2, 1).await);
+        let pki = Pki::new();
+        let other = Pki::new();
+        let cluster = FakeCluster::start(2, 1).await;
         let leader = TlsFront::start(pki.server(&["127.0.0.1"], NEW), cluster.addrs[0]).await;
         let follower = TlsFront::start(pki.server(&["127.0.0.1"], NEW), cluster.addrs[1]).await;
         cluster.change_server(0, |member| member.rpc_addr = leader.addr.to_string());
@@ -212,7 +226,9 @@ async fn pauses_between_attempts_if_the_picker_insists_on_a_server_that_is_not_t
 #[tokio::test]
 async fn new_connections_use_reloaded_files() {
     within(async {
-        let (old, new, cluster) = (Pki::new(), Pki::new(), FakeCluster::start(1, 1).await);
+        let old = Pki::new();
+        let new = Pki::new();
+        let cluster = FakeCluster::start(1, 1).await;
         let front = TlsFront::start(old.server(&["127.0.0.1"], NEW), cluster.addrs[0]).await;
         let client = with_short_timeouts().tls(open(old.client(&old)));
         let client = client.connect(&front.addr.to_string()).await.expect("the handshake succeeds");

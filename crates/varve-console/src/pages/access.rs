@@ -21,7 +21,8 @@ const ACTIONS: [(&str, &str); 8] = [
 
 pub(crate) async fn page(console: &Console, query: &Fields) -> Result<Answer, Problem> {
     let client = console.client();
-    let (subject, object) = (query.raw("subject"), query.get("object"));
+    let subject = query.raw("subject");
+    let object = query.get("object");
     let object = if object.is_empty() { "*" } else { object };
     let (access, problem) = match client.check_access(subject, object).await {
         Ok(access) => (access, None),

@@ -27,7 +27,8 @@ use crate::view::{
 pub(crate) async fn list(console: &Console, query: &Fields) -> Result<Answer, Problem> {
     let client = console.client();
     let groups = client.list_groups().await?;
-    let (total, after) = (groups.len(), query.raw("after"));
+    let total = groups.len();
+    let after = query.raw("after");
     let start = groups.partition_point(|group| group.name.as_str() <= after);
     let page: Vec<_> = groups.into_iter().skip(start).take(ROWS_MAX).collect();
     let next = page.last().filter(|_| total > start + page.len()).map(|group| group.name.clone());
@@ -305,7 +306,9 @@ pub(crate) async fn reset(
 ) -> Result<Answer, Problem> {
     let client = console.client();
     let fields = form.unwrap_or(query);
-    let (group, topic, to) = (fields.raw("name"), fields.get("topic"), fields.get("to"));
+    let group = fields.raw("name");
+    let topic = fields.get("topic");
+    let to = fields.get("to");
     let mut problem = None;
     if let Some(form) = form {
         let topic = topic_name(topic)?;

@@ -153,7 +153,8 @@ async fn trace(
         .map(|server| (server.name.clone(), server.rpc_addr.clone()))
         .map(|(name, addr)| async move { (name, client.trace(&addr, trace_id).await) })
         .collect();
-    let (mut found, mut problem) = (Vec::new(), None);
+    let mut found = Vec::new();
+    let mut problem = None;
     for (name, stages) in join_all(calls).await {
         match stages {
             Ok(stages) if stages.is_empty() => {}
@@ -216,7 +217,8 @@ async fn send(console: &Console, topic: &str) -> Result<String, Problem> {
         ..ProduceRequest::default()
     };
     let appended = client.produce(request).await.map_err(Problem::of_change)?;
-    let (partition, offset) = (appended.partition, appended.first_offset.unwrap_or_default());
+    let partition = appended.partition;
+    let offset = appended.first_offset.unwrap_or_default();
     let servers = client.servers().await?.servers;
     let replicas = described.partitions.iter().find(|described| described.partition == partition);
     let replicas = replicas.map_or(&[][..], |described| described.replicas.as_slice());

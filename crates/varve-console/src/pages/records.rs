@@ -518,7 +518,8 @@ pub(crate) async fn record(
     let size = record.value.as_ref().map_or(0, |value| value.len());
     let path = record_path(name, partition, offset);
     let created = record.create_time.as_ref().and_then(ms_from_timestamp).map(format_time);
-    let (partition_text, offset_text) = (partition.to_string(), offset.to_string());
+    let partition_text = partition.to_string();
+    let offset_text = offset.to_string();
     let list = format!("/topics/{name}");
     let content = html! {
         (Heading {

@@ -46,7 +46,8 @@ pub(super) const REPLICAS_HINT: &str = "1 to 7. With 3 replicas, the topic survi
 
 pub(crate) async fn list(console: &Console, query: &Fields) -> Result<Answer, Problem> {
     let client = console.client();
-    let (wanted, after) = (query.get("q"), query.get("after"));
+    let wanted = query.get("q");
+    let after = query.get("after");
     let topics = client.list_topics().await?;
     let total = topics.len();
     let names: Vec<String> =

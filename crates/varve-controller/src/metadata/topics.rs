@@ -71,7 +71,8 @@ impl Metadata {
         if topic.is_internal() {
             return Err(MetadataError::InternalTopic(name.to_string()));
         }
-        let (name, before) = (Arc::clone(name), Arc::clone(topic));
+        let name = Arc::clone(name);
+        let before = Arc::clone(topic);
         let has = before.partitions.len();
         let wanted = partitions.map_or(has, |partitions| partitions as usize);
         if wanted < has {

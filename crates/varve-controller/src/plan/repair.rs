@@ -25,7 +25,8 @@ impl Round<'_> {
     pub(super) fn repair(&mut self) {
         let recoveries = self.partitions.iter().filter_map(|partition| {
             let replica = self.survivor(partition)?;
-            let (partition, generation) = (partition.id, partition.placement.generation);
+            let generation = partition.placement.generation;
+            let partition = partition.id;
             Some(Command::RecoverPartition { partition, replica, non_voters: Vec::new(), generation })
         });
         let recoveries: Vec<Command> = recoveries.collect();

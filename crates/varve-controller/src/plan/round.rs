@@ -38,7 +38,8 @@ impl<'a> Round<'a> {
                 partitions.push(PartitionInfo { id: *id, topic: topic_index, factor, placement });
             }
         }
-        let (commands, planned) = (Vec::new(), BTreeSet::new());
+        let commands = Vec::new();
+        let planned = BTreeSet::new();
         let mut round = Self { partitions, nodes, commands, planned, capacity: CHANGES_IN_FLIGHT_MAX };
         let changing = round.partitions.iter().filter(|partition| round.is_changing(partition)).count();
         round.capacity = round.capacity.saturating_sub(changing);

@@ -13,7 +13,8 @@ impl Round<'_> {
     /// Returns the replicas without surplus ones. These are removed in one change, so that no partition has an even
     /// number of replicas in between.
     fn shrink_partition(&self, partition: &PartitionInfo<'_>) -> Option<Vec<NodeId>> {
-        let (placement, wanted) = (partition.placement, partition.factor as usize);
+        let placement = partition.placement;
+        let wanted = partition.factor as usize;
         if placement.replicas.len() <= wanted
             || !placement.is_settled()
             || !self.has_quorum(partition, &placement.replicas)

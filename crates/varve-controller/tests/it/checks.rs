@@ -88,8 +88,10 @@ impl World {
         {
             return;
         }
-        let (replicas, leaders) = (self.replicas_per_node(), self.leaderships_per_node());
-        let (most, least) = (replicas.values().max().unwrap(), replicas.values().min().unwrap());
+        let replicas = self.replicas_per_node();
+        let leaders = self.leaderships_per_node();
+        let most = replicas.values().max().unwrap();
+        let least = replicas.values().min().unwrap();
         let mean = replicas.values().sum::<usize>() / replicas.len();
         if self.racks().len() == 1 {
             assert!(most - least <= slack(mean, 2), "{replicas:?}");
@@ -97,7 +99,8 @@ impl World {
         let mean = leaders.values().sum::<usize>() / leaders.len();
         for (id, placement) in self.metadata.placements() {
             for node in &placement.replicas {
-                let (current, other) = (leaders[&placement.replicas[0]], leaders[node]);
+                let current = leaders[&placement.replicas[0]];
+                let other = leaders[node];
                 assert!(
                     current <= other + slack(mean, 1),
                     "another leader of {id} would be better: {leaders:?}"

@@ -8,8 +8,10 @@ use varve_controller::{
 use varve_types::{PartitionId, Timestamp};
 
 fn update(node: u64, addr: &str, rack: &str) -> Command {
-    let (rpc_addr, gossip_addr) = (addr.to_owned(), addr.to_owned());
-    let (rack, feature_level) = (rack.to_owned(), FeatureLevel::FIRST);
+    let rpc_addr = addr.to_owned();
+    let gossip_addr = addr.to_owned();
+    let rack = rack.to_owned();
+    let feature_level = FeatureLevel::FIRST;
     Command::UpdateNode { node: id(node), rpc_addr, gossip_addr, rack, feature_level }
 }
 
@@ -30,7 +32,8 @@ fn remove(node: u64) -> Command {
 #[test]
 fn a_node_that_registers_an_existing_name_gets_a_new_id() {
     let mut world = World::default();
-    let (first, second) = (world.join("a", "r1"), world.join("b", "r2"));
+    let first = world.join("a", "r1");
+    let second = world.join("b", "r2");
     assert_eq!([first.id, second.id], [id(1), id(2)]);
     assert_eq!((first.rpc_addr.as_str(), first.gossip_addr.as_str()), ("a:7171", "a:7172"));
     let again = world.join("a", "r3");

@@ -79,7 +79,8 @@ fn replicas_and_leaders_of_a_topic_are_distributed_evenly() {
     let mut world = World::with_nodes(6);
     world.apply_ok(create("t", 12, 3, &[]));
     world.apply_ok(create("u", 6, 3, &[]));
-    let (replicas, leaderships) = (world.replicas_per_node(), world.leaderships_per_node());
+    let replicas = world.replicas_per_node();
+    let leaderships = world.leaderships_per_node();
     assert!(replicas.values().all(|count| *count == 9), "{replicas:?}");
     assert!(leaderships.values().all(|count| *count == 3), "{leaderships:?}");
     // Each node shares its partitions with more than two others. Otherwise these two would take over all its load.
@@ -278,7 +279,8 @@ fn a_moving_replica_or_its_copy_continues_after_the_loss_of_the_only_other_repli
 fn a_partition_without_an_intact_replica_starts_again_in_a_later_term() {
     let (mut world, partition) = with_three_replicas(4);
     let recreate = |node, non_voters: &[u64]| {
-        let (replica, non_voters) = (id(node), ids(non_voters));
+        let replica = id(node);
+        let non_voters = ids(non_voters);
         Command::RecreatePartition { partition, replica, non_voters, generation: 0 }
     };
     let refused = |node| Err(MetadataError::NotRecoverable { partition, node: id(node) });

@@ -159,7 +159,8 @@ fn a_preferred_leader_that_an_operator_has_chosen_remains() {
     let mut world = settled(3, 3, 3);
     let partition = PartitionId::new(1);
     let placement = world.metadata.placement(partition).unwrap();
-    let (mut replicas, generation) = (placement.replicas.clone(), placement.generation);
+    let mut replicas = placement.replicas.clone();
+    let generation = placement.generation;
     replicas.swap(0, 1);
     let chosen = replicas[0];
     world.apply_ok(Command::PlaceReplicas { partition, replicas, generation });
@@ -331,7 +332,8 @@ fn an_operator_decides_whether_one_of_three_replicas_continues_alone() {
     world.damage(partition, id(2));
     assert_eq!(world.run(), 0, "the damaged replicas may have had records that the third one lacks");
     let generation = world.metadata.placement(partition).unwrap().generation;
-    let (replica, non_voters) = (id(3), ids(&[1, 2]));
+    let replica = id(3);
+    let non_voters = ids(&[1, 2]);
     world.apply_ok(Command::RecoverPartition { partition, replica, non_voters, generation });
     world.run();
     world.check_settled();

@@ -76,13 +76,17 @@ pub(crate) fn create(topic: &str, partitions: u32, replication_factor: u32, aliv
 }
 
 pub(crate) fn alter(topic: &str, partitions: u32) -> Command {
-    let (topic, partitions, settings) = (topic.to_owned(), Some(partitions), SettingsChange::default());
+    let topic = topic.to_owned();
+    let partitions = Some(partitions);
+    let settings = SettingsChange::default();
     Command::AlterTopic { topic, partitions, replication_factor: None, settings, alive: Vec::new() }
 }
 
 /// Changes the number of replicas of a topic.
 pub(crate) fn replicate(topic: &str, factor: u32) -> Command {
-    let (topic, replication_factor, settings) = (topic.to_owned(), Some(factor), SettingsChange::default());
+    let topic = topic.to_owned();
+    let replication_factor = Some(factor);
+    let settings = SettingsChange::default();
     Command::AlterTopic { topic, partitions: None, replication_factor, settings, alive: Vec::new() }
 }
 
@@ -178,7 +182,8 @@ impl World {
     /// Lets a group report that its new replica on a node does not catch up.
     pub(crate) fn stall(&mut self, partition: PartitionId, new_node: NodeId) {
         let group = &self.groups[&partition];
-        let (term, stalled) = (Term::new(group.term), Some(new_node));
+        let term = Term::new(group.term);
+        let stalled = Some(new_node);
         let node = group.members.iter().copied().find(|node| self.is_intact(partition, *node)).unwrap();
         let leading = LedPartition { partition, term, settled: None, stalled };
         self.apply_ok(Command::Report { node, leading: vec![leading], damaged: Vec::new() });

@@ -75,7 +75,8 @@ impl SalvageFile {
 
 impl Disk for SalvageDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
-        let (file, path) = (self.disk.open(path, mode)?, path.to_path_buf());
+        let file = self.disk.open(path, mode)?;
+        let path = path.to_path_buf();
         Ok(Arc::new(SalvageFile { file, path, unreadable: Arc::clone(&self.unreadable) }))
     }
 

@@ -291,7 +291,8 @@ async fn a_node_with_another_key_is_excluded_and_logs_the_reason() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn keys_are_rotated_by_rings() {
-    let (old, new) = (key(), GossipKey::from_bytes(&[9; 16]).unwrap());
+    let old = key();
+    let new = GossipKey::from_bytes(&[9; 16]).unwrap();
     let ring = |first: &GossipKey, second: &GossipKey| {
         GossipKeyRing::from(first.clone()).with_secondary(second.clone())
     };
@@ -328,7 +329,8 @@ fn write_keys(path: &Path, keys: &[&GossipKey]) {
 /// Checks that updates are received in both directions.
 async fn exchange_tags(a: &Gossip, b: &Gossip, value: &str) {
     for (sender, receiver) in [(a, b), (b, a)] {
-        let (name, tags) = (sender.local().name, Tags::try_from([("tag", value)]).unwrap());
+        let name = sender.local().name;
+        let tags = Tags::try_from([("tag", value)]).unwrap();
         sender.set_tags(tags.clone()).await.unwrap();
         until(receiver, value, |members| members.iter().any(|m| m.name == name && m.tags == tags)).await;
     }
@@ -337,7 +339,8 @@ async fn exchange_tags(a: &Gossip, b: &Gossip, value: &str) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn keys_are_rotated_while_gossip_runs() {
     let dir = tempfile::tempdir().unwrap();
-    let (old, new) = (key(), GossipKey::from_bytes(&[9; 32]).unwrap());
+    let old = key();
+    let new = GossipKey::from_bytes(&[9; 32]).unwrap();
     let file = |name: &str| dir.path().join(name);
     let node = |name: &str, join: &[SocketAddr]| {
         write_keys(&file(name), &[&old]);

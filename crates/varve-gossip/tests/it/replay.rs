@@ -46,7 +46,8 @@ impl ProxiedNode {
             config.bind_addr = "127.0.0.2:0".parse().unwrap();
             config.advertise_addr = Some("127.0.0.1:0".parse().unwrap());
             let node = Gossip::start(config).await.unwrap();
-            let (udp, tcp) = (UdpSocket::bind(node.addr()).await, TcpListener::bind(node.addr()).await);
+            let udp = UdpSocket::bind(node.addr()).await;
+            let tcp = TcpListener::bind(node.addr()).await;
             if let (Ok(udp), Ok(tcp)) = (udp, tcp) {
                 return Self::with_proxy(node, udp, tcp);
             }
@@ -57,7 +58,8 @@ impl ProxiedNode {
 
     fn with_proxy(node: Gossip, udp: UdpSocket, tcp: TcpListener) -> Self {
         let node_addr = SocketAddr::from(([127, 0, 0, 2], node.addr().port()));
-        let (datagrams, streams) = (Recorded::default(), Recorded::default());
+        let datagrams = Recorded::default();
+        let streams = Recorded::default();
         let mut tasks = JoinSet::new();
         tasks.spawn(forward_datagrams(udp, node_addr, Arc::clone(&datagrams)));
         tasks.spawn(forward_streams(tcp, node_addr, Arc::clone(&streams)));
@@ -85,7 +87,8 @@ async fn forward_stream(stream: TcpStream, to: SocketAddr, recorded: Recorded) {
     let (mut client_reader, mut client_writer) = stream.into_split();
     let (mut node_reader, mut node_writer) = node.into_split();
     let requests = async {
-        let (mut received, mut buf) = (Vec::new(), vec![0; 1 << 16]);
+        let mut received = Vec::new();
+        let mut buf = vec![0; 1 << 16];
         while let Ok(len @ 1..) = client_reader.read(&mut buf).await {
             received.extend_from_slice(&buf[..len]);
             if node_writer.write_all(&buf[..len]).await.is_err() {

@@ -626,7 +626,8 @@ impl ClassicGroup {
     // LeaveGroup
 
     pub(super) fn leave(&mut self, step: &mut Step<'_>, request: RequestId, identities: &[MemberIdentity]) {
-        let (mut results, mut members) = (Vec::new(), Vec::new());
+        let mut results = Vec::new();
+        let mut members = Vec::new();
         for identity in identities {
             let id = match self.member_to_remove(identity) {
                 Ok(id) => id,
@@ -737,7 +738,8 @@ impl ClassicGroup {
 
     /// Returns the changes of members since the stored generation, if there are any.
     fn membership_change(&self, stored: &Generation) -> Option<GenerationChange> {
-        let (mut removed, mut returned) = (Vec::new(), Vec::new());
+        let mut removed = Vec::new();
+        let mut returned = Vec::new();
         for (former, before) in &stored.members {
             if self.members.contains_key(former) {
                 continue;

@@ -261,7 +261,8 @@ impl ClassicGroups {
         run(&mut group, &mut step);
         group.propose(&mut step, name);
         if !group.is_idle() {
-            let (deadline, memory_bytes) = (group.deadline(), group.memory_bytes());
+            let deadline = group.deadline();
+            let memory_bytes = group.memory_bytes();
             self.memory.add(group.subject.as_ref(), memory_bytes);
             self.deadlines.extend(deadline.map(|deadline| (deadline, Arc::clone(name))));
             self.by_name.insert(Arc::clone(name), Tracked { group, deadline, memory_bytes });

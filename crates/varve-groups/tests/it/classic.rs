@@ -634,7 +634,8 @@ fn an_empty_group_changes_its_protocol_and_keeps_its_offsets() {
     group.apply(&heartbeat).unwrap();
     let request = group.join(&consumer("", "b"));
     assert_eq!(group.joined(request), Some(Err(ClassicGroupError::InconsistentProtocol)));
-    let (member, now) = ("native".into(), Timestamp::new(1));
+    let member = "native".into();
+    let now = Timestamp::new(1);
     group.apply(&Command::Leave { group: GROUP.into(), member, keep_assignment: false, now }).unwrap();
     stabilize(&mut group, &[consumer("", "b")]);
     assert_eq!(group.committed(1), Some(10));
@@ -646,7 +647,8 @@ fn a_member_of_the_other_protocol_may_come_first() {
     group.join(&consumer("", "a"));
     group.advance(SECOND);
     let subscription = Some(Subscription::default());
-    let (group_name, member) = (GROUP.into(), "native".into());
+    let group_name = GROUP.into();
+    let member = "native".into();
     let heartbeat = Heartbeat {
         group: group_name,
         member,
@@ -732,7 +734,8 @@ fn memory_is_limited_for_members_that_have_an_id() {
     let mut refused = 0;
     for id in ["", "a"] {
         for number in 0..20 {
-            let (group, protocols) = (format!("g{number}").into(), protocols.clone());
+            let group = format!("g{number}").into();
+            let protocols = protocols.clone();
             let join = JoinGroup { group, requires_id: true, protocols, ..consumer(id, "a") };
             let effects = classic.join(SECOND, &groups, RequestId(number), &join);
             let limit = |effect: &ClassicEffect| {

@@ -38,9 +38,11 @@ pub(crate) struct Coordinator {
 
 impl Coordinator {
     pub(crate) fn new() -> Self {
-        let (groups, now) = (Groups::default(), Duration::from_secs(100));
+        let groups = Groups::default();
+        let now = Duration::from_secs(100);
         let classic = ClassicGroups::new(now, &groups);
-        let (log, answers) = (VecDeque::new(), HashMap::new());
+        let log = VecDeque::new();
+        let answers = HashMap::new();
         Self { groups, classic, now, is_log_paused: false, log, answers, requests: 0 }
     }
 
@@ -157,7 +159,8 @@ impl Coordinator {
             leader_epoch: -1,
             metadata: "".into(),
         };
-        let (offsets, now) = (offsets.iter().map(offset).collect(), Timestamp::new(1));
+        let offsets = offsets.iter().map(offset).collect();
+        let now = Timestamp::new(1);
         Ok(Command::Commit { group: GROUP.into(), member, offsets, subject: None, now })
     }
 

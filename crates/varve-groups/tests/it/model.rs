@@ -90,7 +90,9 @@ impl Model {
             Step::Repeat(message) => self.deliver(message, true, true),
             Step::Assign => self.assign(),
             Step::Expire(number) => {
-                let (group, member, now) = ("g".into(), id(number).into(), Timestamp::new(1));
+                let group = "g".into();
+                let member = id(number).into();
+                let now = Timestamp::new(1);
                 drop(self.groups.apply(&Command::Leave { group, member, keep_assignment: false, now }));
             }
             Step::Restart => {
@@ -157,7 +159,8 @@ impl Model {
         let message = if repeated { self.network[place].clone() } else { self.network.swap_remove(place) };
         match message {
             Message::Heartbeat(number, heartbeat_number, heartbeat) => {
-                let (before, expected) = (self.groups.clone(), self.groups.would_change(&heartbeat));
+                let before = self.groups.clone();
+                let expected = self.groups.would_change(&heartbeat);
                 let applied = self.groups.apply(&Command::Heartbeat(heartbeat));
                 let has_changed = applied.as_ref().map(|_| self.groups != before).map_err(Clone::clone);
                 assert_eq!(has_changed, expected, "the coordinator proposes only heartbeats with changes");

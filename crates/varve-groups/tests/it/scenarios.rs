@@ -375,10 +375,12 @@ fn offsets_take_no_more_than_their_counted_size() {
         metadata: "x".repeat(200).into(),
     };
     let offsets = (1_000_000..1_001_000).map(offset).collect();
-    let (group, now) = ("g".into(), Timestamp::new(1_800_000_000_000));
+    let group = "g".into();
+    let now = Timestamp::new(1_800_000_000_000);
     let mut groups = Groups::default();
     groups.apply(&Command::Commit { group, member: None, offsets, subject: None, now }).unwrap();
-    let (stored, counted) = (groups.encode().len(), groups.size_bytes());
+    let stored = groups.encode().len();
+    let counted = groups.size_bytes();
     assert!(stored <= counted, "{stored} bytes count as {counted}");
 }
 

@@ -263,7 +263,8 @@ impl Worker {
     }
 
     async fn run(self, mut calls: mpsc::Receiver<Call>) {
-        let (mut backoff, mut reported) = (BACKOFF_MIN, ReportedError::default());
+        let mut backoff = BACKOFF_MIN;
+        let mut reported = ReportedError::default();
         while let Some(first) = calls.recv().await {
             let Some(shared) = self.shared.upgrade() else { return };
             let connected = self.connect(&shared).await;
@@ -393,7 +394,8 @@ impl Worker {
     }
 
     fn fail(&self, answer: AnswerSender, reason: &Arc<str>, may_have_arrived: bool) {
-        let (node, reason) = (self.node, Arc::clone(reason));
+        let node = self.node;
+        let reason = Arc::clone(reason);
         drop(answer.send(Err(PeerUnreachable { node, reason, may_have_arrived })));
     }
 }

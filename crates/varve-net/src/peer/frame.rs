@@ -98,7 +98,9 @@ pub(super) async fn read_frame(
         _ => return Err(malformed("unknown frame kind")),
     };
     fields.advance(3);
-    let (id, crc, header_crc) = (fields.get_u64_le(), fields.get_u32_le(), fields.get_u32_le());
+    let id = fields.get_u64_le();
+    let crc = fields.get_u32_le();
+    let header_crc = fields.get_u32_le();
     if header_crc != checked {
         return Err(malformed("frame header checksum mismatch"));
     }

@@ -105,7 +105,8 @@ impl Hello {
         fields.advance(1);
         let mut cluster = [0; 16];
         fields.copy_to_slice(&mut cluster);
-        let (from, to) = (fields.get_u64_le(), fields.get_u64_le());
+        let from = fields.get_u64_le();
+        let to = fields.get_u64_le();
         if !has_magic || fields.get_u32_le() != checked {
             return None;
         }

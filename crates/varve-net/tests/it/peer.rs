@@ -223,7 +223,8 @@ async fn idle_connections_to_a_dead_node_are_replaced() {
 #[tokio::test(start_paused = true)]
 async fn requests_of_thousands_of_consumers_wait_at_the_same_time() {
     let wait = Duration::from_secs(30);
-    let (client, since) = (client_in_memory(Some(wait)), tokio::time::Instant::now());
+    let client = client_in_memory(Some(wait));
+    let since = tokio::time::Instant::now();
     let heartbeat = || Payload::from(Bytes::from_static(b"heartbeat"));
     let answers =
         futures::future::join_all((0..10_000).map(|_| client.call(2, PeerLane::Other, heartbeat())));
@@ -255,7 +256,8 @@ impl PeerNetwork for Expiring {
 
 #[tokio::test(start_paused = true)]
 async fn all_requests_are_answered_although_connections_expire() {
-    let (age_max, moment) = (Duration::from_secs(20), Duration::from_millis(300));
+    let age_max = Duration::from_secs(20);
+    let moment = Duration::from_millis(300);
     for (lane, answers_after) in [
         (PeerLane::Data, moment),
         (PeerLane::Produce, moment),
@@ -263,7 +265,8 @@ async fn all_requests_are_answered_although_connections_expire() {
         (PeerLane::Other, Duration::from_secs(4)),
     ] {
         let client = client_over(Expiring { age_max, answers_after });
-        let (begun, mut calls) = (tokio::time::Instant::now(), tokio::task::JoinSet::new());
+        let begun = tokio::time::Instant::now();
+        let mut calls = tokio::task::JoinSet::new();
         while begun.elapsed() < 4 * age_max {
             let client = client.clone();
             let request = Payload::from(Bytes::from_static(b"request"));
@@ -304,8 +307,10 @@ struct SlowLink;
 
 impl PeerNetwork for SlowLink {
     fn connect_to(&self, _node: u64, _host_port: String) -> BoxFuture<'_, io::Result<BoxStream>> {
-        let ((ours, near), (far, theirs)) = (tokio::io::duplex(16 * 1024), tokio::io::duplex(16 * 1024));
-        let (near, far) = (tokio::io::split(near), tokio::io::split(far));
+        let (ours, near) = tokio::io::duplex(16 * 1024);
+        let (far, theirs) = tokio::io::duplex(16 * 1024);
+        let near = tokio::io::split(near);
+        let far = tokio::io::split(far);
         tokio::spawn(copy_slowly(near.0, far.1));
         tokio::spawn(copy_slowly(far.0, near.1));
         tokio::spawn(async move { serve_peer(theirs, TWO, &Late(Duration::ZERO), &OpenGate).await });

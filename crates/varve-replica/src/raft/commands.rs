@@ -74,7 +74,8 @@ impl RaftGroup {
 
     /// Commits a command through the leader, and waits some seconds for one if there is none.
     async fn commit_on_leader(&self, body: Bytes) -> Result<LogId, ProduceError> {
-        let (since, mut pause) = (Instant::now(), PAUSE_MIN);
+        let since = Instant::now();
+        let mut pause = PAUSE_MIN;
         loop {
             match self.try_command(body.clone()).await {
                 Err(ProduceError::NotLeader { .. }) if since.elapsed() < LEADER_WAIT_MAX => {
@@ -476,7 +477,8 @@ impl SnapshotFile {
     async fn replace_when_space(&self, snapshot: &CommandSnapshot) -> io::Result<()> {
         let mut has_waited = false;
         loop {
-            let (file, replacement) = (self.clone(), snapshot.clone());
+            let file = self.clone();
+            let replacement = snapshot.clone();
             match self.blocking.run(move || file.replace(&replacement)).await {
                 Err(error) if error.kind() == io::ErrorKind::StorageFull => {
                     if !has_waited {
@@ -650,7 +652,8 @@ mod tests {
         let (env, _storage, log) = purged_log(&disk).await;
         let timer = StageTimer::new(Arc::new(ReplicaMetrics::new(&env.telemetry, false)));
         let state = watch::Sender::new(CommitState::unknown());
-        let (commands, requests) = (Some(state_machine()), Arc::default());
+        let commands = Some(state_machine());
+        let requests = Arc::default();
         let machine = ReplicaStateMachine::open(log.clone(), env.blocking, state, commands, requests, timer);
         let mut machine = machine.unwrap();
         damage_snapshot(&disk);

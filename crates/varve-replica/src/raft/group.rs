@@ -133,7 +133,8 @@ impl RaftGroup {
         }
         // A replica that rejoins its group lacks entries.
         if settings.sole_voter && !is_rejoining {
-            let (votes, node) = (storage.votes(), peers.node());
+            let votes = storage.votes();
+            let node = peers.node();
             let is_first_voter = settings.voters == BTreeSet::from([node]);
             let forced = force_sole_voter(&log, votes, node, settings.min_leader_term, is_first_voter);
             forced.await.map_err(consensus_error)?;
@@ -144,8 +145,10 @@ impl RaftGroup {
         let metrics = Arc::new(ReplicaMetrics::new(&env.telemetry, id == PartitionId::CONTROLLER));
         let stage_timer = StageTimer::new(Arc::clone(&metrics));
         let mut machine = {
-            let (log, state) = (log.clone(), state.clone());
-            let (requests, timer) = (Arc::clone(&maintenance), stage_timer.clone());
+            let log = log.clone();
+            let state = state.clone();
+            let requests = Arc::clone(&maintenance);
+            let timer = stage_timer.clone();
             let open = move || ReplicaStateMachine::open(log, blocking, state, commands, requests, timer);
             blocking.run(open).await.map_err(|error| open_error(id, error))?
         };
@@ -323,8 +326,10 @@ impl RaftGroup {
         if observed.leader.is_some() {
             self.metrics.leader_changed();
         }
-        let (this, is_controller) = (Some(self.node()), self.id == PartitionId::CONTROLLER);
-        let (partition, term) = (self.id, observed.term);
+        let this = Some(self.node());
+        let is_controller = self.id == PartitionId::CONTROLLER;
+        let partition = self.id;
+        let term = observed.term;
         match observed.leader {
             leader if leader == this => {
                 tracing::info!(%partition, %term, is_controller, "this node is the new leader")

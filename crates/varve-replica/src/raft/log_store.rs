@@ -111,7 +111,8 @@ impl LogStore {
     /// Assigns the offset and append time of each entry. The log checks them again.
     fn assign_offsets(&self, entries: Vec<LogEntry>) -> io::Result<Vec<Entry>> {
         let log = &self.reader.log;
-        let (mut next_offset, mut last_append_time) = (log.next_offset(), log.last_append_time());
+        let mut next_offset = log.next_offset();
+        let mut last_append_time = log.last_append_time();
         let mut assigned = Vec::with_capacity(entries.len());
         for entry in entries {
             let mut entry = at_offset(entry, next_offset, last_append_time)?;
@@ -617,7 +618,8 @@ mod tests {
         // Opened again, so that the entries are not in memory.
         storage.close_partition(log.id()).unwrap();
         let log = storage.open_partition(log.id(), PartitionConfig::default()).unwrap();
-        let (log_bytes, read_before) = (log.size_bytes(), disk.read_bytes());
+        let log_bytes = log.size_bytes();
+        let read_before = disk.read_bytes();
         let _group = start_replica_on(&env, &storage, log, None).await;
         let read_bytes = disk.read_bytes() - read_before;
         assert!(read_bytes < 3 * log_bytes, "{read_bytes} bytes were read of a log with {log_bytes}");

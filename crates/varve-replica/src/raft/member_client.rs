@@ -234,7 +234,8 @@ impl MemberClient {
                 || (in_flight.len() < APPENDS_IN_FLIGHT_MAX && self.may_send_more())
             {
                 let Poll::Ready(Some(request)) = requests.poll_next_unpin(cx) else { break };
-                let (previous, last) = (request.prev_log_id, request.last_log_id());
+                let previous = request.prev_log_id;
+                let last = request.last_log_id();
                 let answer = self.append(request);
                 in_flight.push_back(async move { to_append_result(answer.await?, previous, last) });
             }
@@ -260,7 +261,8 @@ impl RaftNetworkV2<Types> for MemberClient {
         request: AppendEntriesRequest<Types>,
         _option: RPCOption,
     ) -> Result<AppendResult<Types>, RPCError<Types>> {
-        let (previous, last) = (request.prev_log_id, request.last_log_id());
+        let previous = request.prev_log_id;
+        let last = request.last_log_id();
         to_append_result(self.append(request).await?, previous, last)
     }
 
@@ -465,7 +467,8 @@ mod tests {
         const REQUESTS: usize = 20;
         let answers = watch::Sender::new(false);
         let member = SilentMember(answers.subscribe(), Arc::default());
-        let (peers, body) = (peers(member.clone()), Bytes::from(vec![0_u8; MIB]));
+        let peers = peers(member.clone());
+        let body = Bytes::from(vec![0_u8; MIB]);
         let mut clients: Vec<_> = (1..=100).map(|group| client(&peers, group)).collect();
         let most = clients.len() + UNANSWERED_BYTES_MAX / MIB;
         let mut streams = Vec::new();
@@ -494,7 +497,8 @@ mod tests {
     async fn a_request_that_is_being_prepared_is_completed_beyond_the_limits() {
         let answers = watch::Sender::new(false);
         let member = SilentMember(answers.subscribe(), Arc::default());
-        let (peers, body) = (peers(member.clone()), Bytes::from(vec![0_u8; MIB]));
+        let peers = peers(member.clone());
+        let body = Bytes::from(vec![0_u8; MIB]);
         let mut client = client(&peers, 1);
         let (sender, requests) = unbounded();
         sender.unbounded_send(request(&body)).unwrap();

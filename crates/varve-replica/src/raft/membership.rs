@@ -104,7 +104,8 @@ impl RaftGroup {
             self.change(term, ChangeMembers::AddNodes(BTreeMap::from([(node.get(), ())]))).await?;
         }
         loop {
-            let (began, end) = (Instant::now(), self.log().last_log_id().map(|last| last.index));
+            let began = Instant::now();
+            let end = self.log().last_log_id().map(|last| last.index);
             tokio::select! {
                 biased;
                 caught_up = self.wait_matched(node, end) => caught_up?,
@@ -136,7 +137,8 @@ impl RaftGroup {
     /// change that a former leader has left half done.
     pub(crate) async fn change_voters(&self, voters: &BTreeSet<NodeId>) -> Result<(), RaftGroupError> {
         let term = self.require_leadership()?;
-        let (members, followers) = (self.members(), self.followers());
+        let members = self.members();
+        let followers = self.followers();
         if members.voters == *voters && !members.changing && members.committed {
             return Ok(());
         }
@@ -161,7 +163,8 @@ impl RaftGroup {
     /// the others.
     async fn majority_caught_up(&self, voters: &BTreeSet<NodeId>) -> Result<(), RaftGroupError> {
         loop {
-            let (began, end) = (Instant::now(), self.log().last_log_id().map(|last| last.index));
+            let began = Instant::now();
+            let end = self.log().last_log_id().map(|last| last.index);
             let matched = voters.iter().copied().map(|node| self.wait_matched(node, end));
             let mut matched: FuturesUnordered<_> = matched.collect();
             for _ in 0..=voters.len() / 2 {
@@ -213,7 +216,8 @@ impl RaftGroup {
             let asked = others.into_iter().map(|node| async move {
                 (node, self.ask_about_loss(node, lost.contains(&node), last).await)
             });
-            let (mut voters, mut objections) = (BTreeSet::from([this.get()]), BTreeMap::new());
+            let mut voters = BTreeSet::from([this.get()]);
+            let mut objections = BTreeMap::new();
             for (node, answer) in join_all(asked).await {
                 match answer {
                     Ok(can_vote) => voters.extend(can_vote.then_some(node.get())),
@@ -261,7 +265,8 @@ impl RaftGroup {
     pub(crate) fn continue_alone(&self, command: Bytes) -> BoxFuture<'_, io::Result<()>> {
         async move {
             self.stop().await;
-            let (log, votes) = (self.log(), &self.votes);
+            let log = self.log();
+            let votes = &self.votes;
             append_sole_voter(log, votes, self.node(), Term::default(), Some(command)).await?;
             match log.last_log_id() {
                 Some(last) => wait_durable(log, last).await,
@@ -302,7 +307,8 @@ impl RaftGroup {
                 if !self.is_voter() {
                     return Err(RaftGroupError::NotLeader { leader: None });
                 }
-                let (raft, change) = (self.raft().clone(), change.clone());
+                let raft = self.raft().clone();
+                let change = change.clone();
                 let mut task = tokio::spawn(async move { raft.change_membership(change, false).await });
                 let outcome = tokio::select! {
                     biased;
@@ -458,7 +464,8 @@ async fn append_sole_voter(
     let vote = Vote { term, voted_for: Some(node), committed: false };
     votes.save(log.id(), vote, Box::new(move |result| drop(sender.send(result))));
     saved.await.map_err(io::Error::other)?.map_err(io::Error::other)?;
-    let (mut index, time) = (end.next_index(), log.last_append_time());
+    let mut index = end.next_index();
+    let time = log.last_append_time();
     let mut entries = Vec::new();
     if let Some(command) = command {
         entries.push(Entry::command(LogId::new(term, index), time, command));

@@ -35,7 +35,9 @@ impl MemoryNetwork {
     /// Creates a network without nodes and without faults. `entropy` chooses the lost requests.
     #[must_use]
     pub fn new(entropy: Arc<dyn Entropy>) -> Self {
-        let (nodes, cut, answers_lost) = (BTreeMap::new(), BTreeSet::new(), BTreeSet::new());
+        let nodes = BTreeMap::new();
+        let cut = BTreeSet::new();
+        let answers_lost = BTreeSet::new();
         let state =
             NetworkState { nodes, cut, answers_lost, delay: Duration::ZERO, lost_per_mille: 0, entropy };
         Self(Arc::new(Mutex::new(state)))
@@ -130,7 +132,8 @@ impl PeerNetwork for NodeNetwork {
         group: PartitionId,
         request: PeerRequest,
     ) -> BoxFuture<'static, Result<PeerResponse, PeerError>> {
-        let (from, network) = (self.from, self.network.clone());
+        let from = self.from;
+        let network = self.network.clone();
         async move {
             wait(network.delay()).await;
             if !network.lock().nodes.contains_key(&to) {

@@ -78,7 +78,8 @@ impl Proposer {
     pub(crate) async fn run(mut self, mut proposals: mpsc::UnboundedReceiver<Box<Proposal>>) {
         let mut leadership = self.group.leadership();
         let in_flight = Arc::clone(&self.in_flight);
-        let (mut hand_over_at, mut in_burst) = (None, false);
+        let mut hand_over_at = None;
+        let mut in_burst = false;
         loop {
             self.check_leadership();
             let now = Instant::now();
@@ -267,7 +268,9 @@ impl Proposer {
         let behind_ms = newest.get().saturating_sub(now.get());
         if behind_ms > CLOCK_LAG_MS_MAX && !self.clock_warned {
             self.clock_warned = true;
-            let (partition, newest_ms, now_ms) = (self.group.id(), newest.get(), now.get());
+            let partition = self.group.id();
+            let newest_ms = newest.get();
+            let now_ms = now.get();
             tracing::warn!(
                 %partition,
                 behind_ms,
@@ -368,7 +371,8 @@ struct ProposalTable {
 
 impl InFlightProposals {
     pub(crate) fn new(log: PartitionLog) -> Arc<Self> {
-        let (table, newly_rejected) = (Mutex::default(), Notify::new());
+        let table = Mutex::default();
+        let newly_rejected = Notify::new();
         Arc::new(Self { log, table, newly_rejected, appended: AtomicBool::new(false) })
     }
 
@@ -613,7 +617,8 @@ mod tests {
     async fn a_batch_in_flight_is_not_retried_after_an_earlier_one_was_given_up() {
         let (_storage, group) = start_replica(None).await;
         let mut proposer = Proposer::new(Arc::clone(&group), 1);
-        let ((earlier, _), (later, mut outcome)) = (proposal(&group), proposal(&group));
+        let (earlier, _) = proposal(&group);
+        let (later, mut outcome) = proposal(&group);
         proposer.in_flight.insert(earlier, None).complete(lease_expired());
         let in_flight = proposer.in_flight.insert(later, None);
         proposer.rejected_since = Instant::now().checked_sub(RETRY_TIME_MAX);

@@ -135,7 +135,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_read_does_not_wait_for_an_index_that_was_lost_with_its_leader() {
         let applied = CommitState { next_index: Index::new(6), ..CommitState::unknown() };
-        let (applied, requests) = (watch::Sender::new(applied), AtomicU64::new(0));
+        let applied = watch::Sender::new(applied);
+        let requests = AtomicU64::new(0);
         let request = || async {
             let is_first = requests.fetch_add(1, Ordering::Relaxed) == 0;
             Ok(Index::new(if is_first { 9 } else { 6 }))
@@ -146,7 +147,8 @@ mod tests {
 
     #[tokio::test]
     async fn waiting_reads_share_the_next_request() {
-        let (requests, sent) = (ReadIndexRequests::default(), AtomicU64::new(0));
+        let requests = ReadIndexRequests::default();
+        let sent = AtomicU64::new(0);
         let request = || async {
             let number = sent.fetch_add(1, Ordering::Relaxed) + 1;
             tokio::task::yield_now().await;

@@ -57,7 +57,8 @@ impl RaftGroup {
         if let Request::Vote(vote) | Request::PreVote(vote) = &request
             && self.has_other_leader(vote)
         {
-            let (vote, last) = (self.raft_metrics.borrow_watched().vote, self.log().last_log_id());
+            let vote = self.raft_metrics.borrow_watched().vote;
+            let last = self.log().last_log_id();
             return Ok(Response::Vote(VoteResponse::new(vote, last.map(to_raft), false)));
         }
         let response = match request {

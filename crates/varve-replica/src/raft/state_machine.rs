@@ -216,7 +216,8 @@ impl ReplicaStateMachine {
 
     fn publish_progress(&self) {
         let Some(last) = self.applied.last else { return };
-        let (next_offset, log_start) = (self.applied.next_offset, self.applied.log_start_offset);
+        let next_offset = self.applied.next_offset;
+        let log_start = self.applied.log_start_offset;
         self.log.set_committed(last.index);
         self.log.set_log_start(log_start);
         self.state.send_modify(|state| {
@@ -368,7 +369,8 @@ impl RaftStateMachine<Types> for ReplicaStateMachine {
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
         self.requests.snapshots_begun.fetch_add(1, Ordering::Relaxed);
-        let (log, blocking) = (self.log.clone(), self.blocking);
+        let log = self.log.clone();
+        let blocking = self.blocking;
         match &mut self.commands {
             None => SnapshotBuilder::Records { log, blocking, applied: self.applied.last },
             Some(commands) => SnapshotBuilder::Commands {
@@ -418,7 +420,8 @@ impl RaftStateMachine<Types> for ReplicaStateMachine {
         // The file is damaged, but the state in memory is complete. A new member gets that state at once, and the
         // requested snapshot replaces the file.
         self.requests.snapshot.notify_one();
-        let (checkpoint, encode_state) = (self.applied.clone(), commands.snapshot());
+        let checkpoint = self.applied.clone();
+        let encode_state = commands.snapshot();
         let create = move || CommandSnapshot { checkpoint, state: encode_state(), replaces_log: false };
         commands_snapshot(&self.blocking.run(create).await).map(Some)
     }
@@ -462,7 +465,9 @@ impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
                 // Other members may have committed entries that are not durable here yet, and a snapshot must not be
                 // ahead of its log.
                 wait_durable(log, last).await?;
-                let (file, applied, encode_state) = (file.clone(), applied.clone(), Arc::clone(encode_state));
+                let file = file.clone();
+                let applied = applied.clone();
+                let encode_state = Arc::clone(encode_state);
                 blocking.run(move || save_commands(&file, applied, encode_state())).await
             }
         }
@@ -541,7 +546,8 @@ mod tests {
     /// Opens the state machine of a data partition.
     fn open(env: &Env, log: &PartitionLog) -> ReplicaStateMachine {
         let timer = StageTimer::new(Arc::new(ReplicaMetrics::new(&env.telemetry, false)));
-        let (state, requests) = (watch::Sender::new(CommitState::unknown()), Arc::default());
+        let state = watch::Sender::new(CommitState::unknown());
+        let requests = Arc::default();
         ReplicaStateMachine::open(log.clone(), env.blocking, state, None, requests, timer).unwrap()
     }
 

@@ -57,7 +57,8 @@ pub(super) async fn start_replica_on(
     log: PartitionLog,
     commands: Option<Box<dyn ErasedStateMachine>>,
 ) -> Arc<RaftGroup> {
-    let (node, network) = (NodeId::new(1), MemoryNetwork::new(Arc::new(SeededEntropy::new(1))));
+    let node = NodeId::new(1);
+    let network = MemoryNetwork::new(Arc::new(SeededEntropy::new(1)));
     let peers = Peers::new(node, network.of(node), Arc::clone(&env.clock));
     let settings = RaftSettings::default();
     RaftGroup::start(env, storage, ID, &peers, &settings, log, commands).await.unwrap()

@@ -115,7 +115,8 @@ impl RaftEntry for LogEntry {
     type Payload = EntryPayload<LogEntry, RaftMembership>;
 
     fn new(log_id: RaftLogId, payload: Self::Payload) -> Self {
-        let (id, no_time) = (from_raft(&log_id), Timestamp::default());
+        let id = from_raft(&log_id);
+        let no_time = Timestamp::default();
         match payload {
             EntryPayload::Blank => Self::proposed(Entry::blank(id, no_time)),
             EntryPayload::Membership(members) => {

@@ -121,7 +121,9 @@ impl PeerRequest {
                 Request::Snapshot(vote, Snapshot { meta, snapshot })
             }
             5 => {
-                let (from, to, last) = (get_vote(bytes)?, get_u64(bytes)?, get_log_id(bytes)?);
+                let from = get_vote(bytes)?;
+                let to = get_u64(bytes)?;
+                let last = get_log_id(bytes)?;
                 Request::Transfer(TransferLeaderRequest::new(from, to, last))
             }
             6 => Request::ReadIndex,
@@ -278,7 +280,8 @@ fn get_heartbeats(bytes: &mut Bytes) -> Option<Vec<(PartitionId, AppendEntriesRe
     for _ in 0..count {
         let group = PartitionId::new(get_u64(bytes)?);
         let vote = get_leader_vote(bytes)?;
-        let (prev_log_id, leader_commit) = (get_log_id(bytes)?, get_log_id(bytes)?);
+        let prev_log_id = get_log_id(bytes)?;
+        let leader_commit = get_log_id(bytes)?;
         heartbeats
             .push((group, AppendEntriesRequest { vote, prev_log_id, entries: Vec::new(), leader_commit }));
     }
@@ -319,7 +322,8 @@ fn get_proposed(bytes: &mut Bytes) -> Option<Result<LogId, ProduceError>> {
     Some(match get_u8(bytes)? {
         1 => Ok(LogId::new(Term::new(get_u64(bytes)?), Index::new(get_u64(bytes)?))),
         2 => {
-            let (is_there, node) = (get_bool(bytes)?, get_u64(bytes)?);
+            let is_there = get_bool(bytes)?;
+            let node = get_u64(bytes)?;
             Err(ProduceError::NotLeader { leader: is_there.then(|| NodeId::new(node)) })
         }
         3 => Err(ProduceError::CommitUnknown),
@@ -339,7 +343,9 @@ fn get_response(kind: u8, bytes: &mut Bytes) -> Option<Response> {
             Response::Append(get_appended(kind, bytes)?)
         }
         2 => {
-            let (vote, granted, last) = (get_vote(bytes)?, get_bool(bytes)?, get_log_id(bytes)?);
+            let vote = get_vote(bytes)?;
+            let granted = get_bool(bytes)?;
+            let last = get_log_id(bytes)?;
             Response::Vote(VoteResponse { vote, vote_granted: granted, last_log_id: last })
         }
         3 => Response::Snapshot(SnapshotResponse::new(get_vote(bytes)?)),
@@ -355,7 +361,8 @@ fn get_response(kind: u8, bytes: &mut Bytes) -> Option<Response> {
             _ => return None,
         }),
         5 => {
-            let (is_there, index) = (get_bool(bytes)?, get_u64(bytes)?);
+            let is_there = get_bool(bytes)?;
+            let index = get_u64(bytes)?;
             Response::ReadIndex(is_there.then(|| Index::new(index)))
         }
         6 => Response::Proposed(get_proposed(bytes)?),
@@ -393,7 +400,8 @@ fn put_vote_request(out: &mut BytesMut, kind: u8, request: &VoteRequest<Types>) 
 }
 
 fn get_vote_request(bytes: &mut Bytes) -> Option<VoteRequest<Types>> {
-    let (vote, last_log_id) = (get_vote(bytes)?, get_log_id(bytes)?);
+    let vote = get_vote(bytes)?;
+    let last_log_id = get_log_id(bytes)?;
     let leadership_transfer_from = if get_bool(bytes)? { Some(get_vote(bytes)?) } else { None };
     // A majority has granted the vote of a leader, but not yet that of a candidate.
     (!vote.committed).then_some(VoteRequest { vote, last_log_id, leadership_transfer_from })
@@ -429,7 +437,8 @@ fn get_log_id(bytes: &mut Bytes) -> Option<Option<RaftLogId>> {
     if !get_bool(bytes)? {
         return Some(None);
     }
-    let (term, index) = (LeaderTerm::new(get_u64(bytes)?), get_u64(bytes)?);
+    let term = LeaderTerm::new(get_u64(bytes)?);
+    let index = get_u64(bytes)?;
     // Computing the index after the last possible one would panic.
     (index < u64::MAX).then(|| Some(RaftLogId::new(term, index)))
 }
@@ -536,10 +545,12 @@ pub(super) fn get_entries(bytes: &mut Bytes) -> Option<Vec<LogEntry>> {
     let mut heads = bytes.split_to(count * ENTRY_HEAD_BYTES);
     let mut entries = Vec::with_capacity(count);
     for _ in 0..count {
-        let (term, index) = (Term::new(get_u64(&mut heads)?), Index::new(get_u64(&mut heads)?));
+        let term = Term::new(get_u64(&mut heads)?);
+        let index = Index::new(get_u64(&mut heads)?);
         let append_time = Timestamp::new(heads.get_i64_le());
         let base_offset = Offset::new(get_u64(&mut heads)?);
-        let (record_count, len) = (get_u32(&mut heads)?, get_u32(&mut heads)? as usize);
+        let record_count = get_u32(&mut heads)?;
+        let len = get_u32(&mut heads)? as usize;
         let kind = entry_kind(get_u8(&mut heads)?)?;
         heads.advance(7);
         // An offset above the maximum would stop the log that appends the entry.

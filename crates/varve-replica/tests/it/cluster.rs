@@ -77,7 +77,8 @@ impl PeerNetwork for SlowLink {
         request: PeerRequest,
     ) -> BoxFuture<'static, Result<PeerResponse, PeerError>> {
         let is_slow = to == self.to && request.lane() == PeerLane::Data;
-        let (answer, permits) = (self.network.call(to, group, request), Arc::clone(&self.permits));
+        let answer = self.network.call(to, group, request);
+        let permits = Arc::clone(&self.permits);
         Box::pin(async move {
             if is_slow {
                 permits.acquire().await.unwrap().forget();

@@ -242,7 +242,8 @@ async fn only_the_remaining_member_with_the_newest_log_continues_alone() {
     nodes.add(2).await.unwrap();
     let leader = nodes.leader().await;
     let others: Vec<NodeId> = nodes.nodes.keys().copied().filter(|node| *node != leader).collect();
-    let (older, newest) = (others[0], others[1]);
+    let older = others[0];
+    let newest = others[1];
     let has_applied =
         |nodes: &Nodes, node: NodeId, sum: i64| (nodes.nodes[&node].log.state().0 == sum).then_some(());
     until("the first command is applied", || has_applied(&nodes, older, 2)).await;
@@ -284,7 +285,8 @@ async fn only_the_remaining_member_with_the_newest_log_continues_alone() {
 async fn the_last_leader_continues_alone_if_it_remains() {
     let mut nodes = Nodes::new(5).await;
     nodes.add(2).await.unwrap();
-    let (follower, last) = (NodeId::new(1), NodeId::new(5));
+    let follower = NodeId::new(1);
+    let last = NodeId::new(5);
     let leads = async || {
         let leader = nodes.leader().await;
         // Fails while the other one lacks entries.

@@ -287,7 +287,8 @@ async fn commands_during_a_snapshot_are_purged_after_it() {
 #[tokio::test]
 async fn a_slow_member_does_not_keep_the_leader_from_deleting_commands() {
     const COMMAND_BYTES: u64 = 100 * 1024;
-    let (network, slow) = (network(), NodeId::new(2));
+    let network = network();
+    let slow = NodeId::new(2);
     let permits = Arc::new(Semaphore::new(1000));
     let link = SlowLink { network: network.of(FIRST), to: slow, permits: Arc::clone(&permits) };
     let node: Node = try_start_with(&network, Arc::new(link), FIRST, FaultyDisk::new(1)).await.unwrap();

@@ -280,7 +280,8 @@ async fn a_replica_with_records_that_its_group_has_lost_stops() {
 async fn a_damaged_member_is_read_like_a_sound_one() {
     let mut cluster = Cluster::new(3).await;
     cluster.append(batch(&["0"])).await;
-    let (node, end) = (NodeId::new(1), cluster.wait_in_sync().await);
+    let node = NodeId::new(1);
+    let end = cluster.wait_in_sync().await;
     let disk = cluster.cut_power(node).await;
     cluster.network.isolate(node);
     cluster.start(node, disk).await;

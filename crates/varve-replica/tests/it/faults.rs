@@ -47,7 +47,8 @@ async fn run(seed: u64) {
         match chance.below(6) {
             0 => cluster.network.isolate(pick(3)),
             1 => {
-                let (from, to) = (pick(3), pick(3));
+                let from = pick(3);
+                let to = pick(3);
                 cluster.network.cut(from, to);
             }
             2 => cluster.restart(pick(3)).await,

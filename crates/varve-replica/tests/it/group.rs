@@ -301,7 +301,8 @@ async fn rejected_proposals_are_retried_with_pauses() {
         let leads = || other.progress().leader.is_some_and(|leader| leader != old).then_some(());
         until("another node leads", leads).await;
         // Its lease has expired, so openraft rejects proposals, but it still reports itself as the leader for a while.
-        let (before, since) = (cluster.checked_proposals(), Instant::now());
+        let before = cluster.checked_proposals();
+        let since = Instant::now();
         let outcome = within(partition.produce(produce(batch(&["refused"])))).await;
         let tries = cluster.checked_proposals() - before;
         assert!(matches!(outcome, Err(ProduceError::NotLeader { .. })), "{outcome:?}");
@@ -669,7 +670,8 @@ async fn a_new_leader_changes_the_members_once_it_can() {
 #[tokio::test]
 async fn an_unreachable_learner_blocks_only_its_own_addition() {
     let mut cluster = Cluster::new(1).await;
-    let (leader, learner) = (NodeId::new(1), NodeId::new(2));
+    let leader = NodeId::new(1);
+    let learner = NodeId::new(2);
     cluster.append(batch(&["0"])).await;
     let partition = cluster.partition(leader).clone();
     for _ in 0..3 {
@@ -820,7 +822,8 @@ async fn filled_cluster(value: &str) -> (Cluster, NodeId) {
 async fn a_follower_with_a_full_disk_deletes_what_the_leader_has_deleted() {
     let value = "x".repeat(30_000);
     let (cluster, full) = filled_cluster(&value).await;
-    let (rest, node) = (others(&cluster, full), &cluster.nodes[&full]);
+    let rest = others(&cluster, full);
+    let node = &cluster.nodes[&full];
     node.disk.set_capacity(Some(node.disk.used_bytes()));
     until("the disk is full", || {
         node.storage.tick();
@@ -846,7 +849,8 @@ async fn a_follower_with_a_full_disk_deletes_what_the_leader_has_deleted() {
 async fn a_follower_with_a_full_disk_installs_a_snapshot() {
     let value = "x".repeat(30_000);
     let (cluster, full) = filled_cluster(&value).await;
-    let (rest, node) = (others(&cluster, full), &cluster.nodes[&full]);
+    let rest = others(&cluster, full);
+    let node = &cluster.nodes[&full];
     cluster.network.isolate(full);
     node.disk.set_capacity(Some(node.disk.used_bytes()));
     for _ in 0..10 {

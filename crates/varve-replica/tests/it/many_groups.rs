@@ -86,7 +86,9 @@ impl Nodes {
                 let voters = BTreeSet::from(NODES);
                 let first_leader = Some(preferred(id));
                 let group = RaftSettings { timing, voters, first_leader, ..RaftSettings::default() };
-                let (env, storage, peers) = (&node.env, &node.storage, &node.peers);
+                let env = &node.env;
+                let storage = &node.storage;
+                let peers = &node.peers;
                 let settings = PartitionSettings::default();
                 let joined = within(Partition::join(env, storage, id, peers, settings, &group)).await;
                 node.partitions.insert(id, joined.unwrap());
@@ -151,8 +153,8 @@ async fn heartbeats_of_many_groups_share_frames() {
         (counts.heartbeats.load(Ordering::Relaxed) >= HEARTBEATS_MIN).then_some(())
     })
     .await;
-    let (frames, heartbeats) =
-        (counts.frames.load(Ordering::Relaxed), counts.heartbeats.load(Ordering::Relaxed));
+    let frames = counts.frames.load(Ordering::Relaxed);
+    let heartbeats = counts.heartbeats.load(Ordering::Relaxed);
     assert!(frames * 2 <= heartbeats, "{heartbeats} heartbeats in {frames} frames");
     // A linearizable read requires an answered round of heartbeats.
     for id in nodes.groups() {

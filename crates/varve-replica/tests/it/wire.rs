@@ -50,7 +50,8 @@ impl Host {
         let storage = Storage::open(&env, Path::new("/data"), StorageConfig::default()).unwrap();
         let known = Arc::clone(addresses);
         let lookup = Arc::new(move |node| Some(known.lock().unwrap().get(&node)?.to_string()));
-        let (network, entropy) = (Arc::clone(&env.network), Arc::clone(&env.entropy));
+        let network = Arc::clone(&env.network);
+        let entropy = Arc::clone(&env.entropy);
         let client = PeerClient::new(network, entropy, identity(number), lookup);
         let wire = Arc::new(WireNetwork::new(client, &env.telemetry));
         let peers = Peers::new(NodeId::new(number), wire, Arc::clone(&env.clock));
@@ -86,7 +87,9 @@ impl Host {
     async fn commands(&self, voters: &[u64]) -> CommandLog<Sum> {
         let log = PartitionConfig { segment_bytes: 64 * 1024, ..PartitionConfig::default() };
         let settings = CommandLogSettings { log, snapshot_entries: 4, snapshot_bytes: 1 << 20 };
-        let (env, storage, group) = (&self.env, &self.storage, self.group(voters));
+        let env = &self.env;
+        let storage = &self.storage;
+        let group = self.group(voters);
         let joined =
             CommandLog::join_with(env, storage, COMMANDS, &self.peers, &group, Sum::default(), settings);
         within(joined).await.unwrap()
@@ -178,7 +181,8 @@ async fn a_malformed_request_is_rejected() {
     let addresses = Addresses::default();
     let host = Host::start(1, FaultyDisk::new(1), &addresses).await;
     let lookup = Arc::new(move |node| Some(addresses.lock().unwrap().get(&node)?.to_string()));
-    let (network, entropy) = (Arc::clone(&host.env.network), Arc::clone(&host.env.entropy));
+    let network = Arc::clone(&host.env.network);
+    let entropy = Arc::clone(&host.env.entropy);
     let client = PeerClient::new(network, entropy, identity(2), lookup);
     // It ends after the group.
     let request = Bytes::copy_from_slice(&ID.get().to_le_bytes());

@@ -91,7 +91,8 @@ impl<S> Admission<S> {
 
 /// The part of a budget that the client of a request may use.
 pub(super) fn budget_of(budget: &MemoryBudget, request: &http::Extensions) -> ClientBudget {
-    let (principal, connection) = (request.get::<Principal>(), request.get::<ConnectInfo>());
+    let principal = request.get::<Principal>();
+    let connection = request.get::<ConnectInfo>();
     let addr = connection.map_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED), |info| info.caller.addr().ip());
     budget.client(principal.unwrap_or(&Principal::Anonymous), addr)
 }
@@ -122,7 +123,8 @@ where
 
     fn call(&mut self, mut request: http::Request<Body>) -> Self::Future {
         let permits = MessagePermits::default();
-        let (path, extensions) = (request.uri().path(), request.extensions());
+        let path = request.uri().path();
+        let extensions = request.extensions();
         let memory = if path.ends_with(PRODUCE_STREAM) {
             MemoryPolicy::ReserveOrWait { budget: budget_of(&self.budget, extensions), waiting: None }
         } else if path.ends_with(PRODUCE) {
@@ -592,7 +594,8 @@ mod tests {
     #[test]
     fn prefix_of_a_large_message_is_passed_on_alone() {
         let mut arriving = stream(&MemoryBudget::new(2 * SMALL_MESSAGE_BYTES));
-        let (small, large) = (message(SMALL_MESSAGE_BYTES), message(SMALL_MESSAGE_BYTES + 1));
+        let small = message(SMALL_MESSAGE_BYTES);
+        let large = message(SMALL_MESSAGE_BYTES + 1);
         arriving.send.send([small, large].concat().into()).unwrap();
         assert_eq!(arriving.now().unwrap().len(), PREFIX_BYTES + SMALL_MESSAGE_BYTES);
         drop(arriving.permits.next());
@@ -638,7 +641,8 @@ mod tests {
     #[tokio::test]
     async fn message_waits_until_there_is_memory_for_all_of_it() {
         let budget = MemoryBudget::new(100);
-        let (mut first, mut second) = (stream(&budget), stream(&budget));
+        let mut first = stream(&budget);
+        let mut second = stream(&budget);
         first.send.send(Bytes::copy_from_slice(&message(80)[..20])).unwrap();
         second.send.send(message(50).into()).unwrap();
         assert_eq!(first.now().unwrap().len(), 20);
@@ -714,7 +718,8 @@ mod tests {
     async fn message_that_trickles_in_is_refused() {
         let budget = MemoryBudget::new(10_000);
         let mut arriving = stream(&budget);
-        let (send, begun) = (arriving.send.clone(), Instant::now());
+        let send = arriving.send.clone();
+        let begun = Instant::now();
         let sending = tokio::spawn(async move {
             let sent = message(10_000);
             let (prefix, content) = sent.split_at(PREFIX_BYTES);

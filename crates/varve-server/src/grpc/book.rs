@@ -191,7 +191,8 @@ impl Log for BookApi {
     ) -> Result<Response<Self::ConsumeStreamStream>, Status> {
         let ctx = context(&request)?;
         let budget = budget_of(&self.broker.consume_budget, request.extensions());
-        let (offset, memory) = (request.get_ref().offset, ResponseMemory::default());
+        let offset = request.get_ref().offset;
+        let memory = ResponseMemory::default();
         let records = BookApi::consume_stream(self, &ctx, offset, budget, memory.clone()).await;
         let records = records.map_err(to_status)?.map(|record| record.map_err(to_status));
         let mut response = Response::new(records.boxed());

@@ -65,7 +65,8 @@ impl GrpcClusterClient {
         let endpoint = endpoint
             .http2_keep_alive_interval(KEEPALIVE_BETWEEN_NODES)
             .keep_alive_timeout(KEEPALIVE_BETWEEN_NODES);
-        let (network, addr) = (Arc::clone(&self.network), addr.to_owned());
+        let network = Arc::clone(&self.network);
+        let addr = addr.to_owned();
         let connector = tower::service_fn(move |_: Uri| connect(Arc::clone(&network), addr.clone()));
         Ok(endpoint.connect_with_connector_lazy(connector))
     }

@@ -98,7 +98,8 @@ impl ClusterApi {
         request: v1::AlterTopicRequest,
     ) -> Result<v1::AlterTopicResponse, ApiError> {
         ctx.authorize(Action::Alter, &request.name).await?;
-        let (name, settings) = (TopicName::new(&request.name)?, topic_settings(request.settings)?);
+        let name = TopicName::new(&request.name)?;
+        let settings = topic_settings(request.settings)?;
         // Settings that the request leaves out stay as they are.
         let mut settings = SettingsChange {
             retention_bytes: settings.retention_bytes.map(Some),

@@ -88,7 +88,8 @@ impl DebugApi {
             let metrics = blocking.run(move || exposition.text()).await;
             files.push(text("metrics.txt", metrics.unwrap_or_else(|error| format!("# {error}\n"))));
         }
-        let (disk, dir) = (Arc::clone(&self.broker.env.disk), self.data_dir.clone());
+        let disk = Arc::clone(&self.broker.env.disk);
+        let dir = self.data_dir.clone();
         let listed = match blocking.run(move || list_files(&*disk, &dir, FILES_MAX)).await {
             Ok(listed) => listed.into_iter().map(|(path, bytes)| format!("{bytes}\t{path}\n")).collect(),
             Err(error) => format!("{error}\n"),

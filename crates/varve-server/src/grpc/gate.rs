@@ -60,7 +60,8 @@ impl StartupGate {
         advertise_addr: String,
     ) -> (Self, mpsc::Receiver<InitRequest>) {
         let (init, requests) = mpsc::channel(INIT_REQUESTS_MAX);
-        let (started, has_cluster) = (OnceLock::new(), AtomicBool::new(false));
+        let started = OnceLock::new();
+        let has_cluster = AtomicBool::new(false);
         let recovery = OnceLock::new();
         let state = GateState { always_available, started, has_cluster, init, recovery, advertise_addr };
         (Self(Arc::new(state)), requests)

@@ -335,7 +335,8 @@ mod tests {
     #[test]
     fn partitions_take_limited_memory() {
         let convert = |topic_id: String, partitions: usize| {
-            let (topic, partitions) = ("events".to_owned(), vec![0; partitions]);
+            let topic = "events".to_owned();
+            let partitions = vec![0; partitions];
             partitions_from_proto(&[v1::TopicPartitions { topic, partitions, topic_id }])
         };
         assert_eq!(convert(String::new(), PARTITIONS_MAX).unwrap().len(), PARTITIONS_MAX);

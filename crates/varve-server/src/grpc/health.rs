@@ -94,7 +94,8 @@ mod tests {
 
     #[tokio::test]
     async fn delayed_report_has_the_newest_health() {
-        let (api, health) = (HealthApi::new().await, NodeHealth::default());
+        let api = HealthApi::new().await;
+        let health = NodeHealth::default();
         let other_report = api.reported.lock().await;
         let mut reporting = pin!(api.report(&health));
         assert!(reporting.as_mut().now_or_never().is_none(), "it waits for the other report");

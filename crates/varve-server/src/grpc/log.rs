@@ -78,7 +78,8 @@ impl LogApi {
                 StreamEvent::ShuttingDown(piece) => (piece, true),
             };
             memory.add(piece.memory.take());
-            let (batch, partitions) = (Some(consume_response(piece)), *partition_count.borrow());
+            let batch = Some(consume_response(piece));
+            let partitions = *partition_count.borrow();
             Ok(v1::ConsumeStreamResponse { batch, reconnect_advised, partitions })
         });
         Ok(responses.boxed())
@@ -130,7 +131,8 @@ impl LogService for LogApi {
         let expiry = request.extensions().get::<ConnectInfo>().map(|info| info.expiry).unwrap_or_default();
         let answers =
             serve_stream(&self.broker, &self.metrics, PRODUCE_STREAM, ctx, permits, request.into_inner());
-        let (broker, metrics) = (Arc::clone(&self.broker), self.metrics.clone());
+        let broker = Arc::clone(&self.broker);
+        let metrics = self.metrics.clone();
         let responses = answers.map(move |answer| match answer {
             Ok(mut answer) => {
                 // `Measured` only counts errors that end the stream.
@@ -187,7 +189,8 @@ impl LogService for LogApi {
         let ctx = context(&request)?;
         let v1::InitProducerRequest { name, owner } = request.into_inner();
         let identity = self.broker.producer_ids.init(&ctx, &name, &owner).await.map_err(to_status)?;
-        let (producer_id, producer_epoch) = (identity.id.get(), identity.epoch.get().into());
+        let producer_id = identity.id.get();
+        let producer_epoch = identity.epoch.get().into();
         Ok(Response::new(v1::InitProducerResponse { producer_id, producer_epoch }))
     }
 }
@@ -213,7 +216,8 @@ fn max_wait(wait: Option<&prost_types::Duration>) -> Result<Duration, ApiError> 
 
 fn heartbeat(interval: Option<&prost_types::Duration>) -> Result<Option<Duration>, ApiError> {
     let Some(interval) = interval else { return Ok(None) };
-    let (min_ms, max_ms) = (CONSUME_HEARTBEAT_MS_MIN, CONSUME_HEARTBEAT_MS_MAX);
+    let min_ms = CONSUME_HEARTBEAT_MS_MIN;
+    let max_ms = CONSUME_HEARTBEAT_MS_MAX;
     let allowed = Duration::from_millis(min_ms)..=Duration::from_millis(max_ms);
     match duration_from_proto(interval) {
         Some(interval) if allowed.contains(&interval) => Ok(Some(interval)),

@@ -68,7 +68,8 @@ pub(super) async fn produce_request(
         }
         (true, false) => broker.decode_batch(ctx, &topic, request.encoded_batch).await,
         (false, true) => {
-            let (limits, now) = (topic.limits(), Timestamp::new(broker.env.clock.now_unix_ms()));
+            let limits = topic.limits();
+            let now = Timestamp::new(broker.env.clock.now_unix_ms());
             // An empty record takes time too, about as much as one of 64 bytes.
             let effort = Effort::Plain(request.records.iter().map(|record| 64 + record_bytes(record)).sum());
             let build = move || build_batch(&request.records, request.producer, limits, now);
@@ -124,7 +125,8 @@ fn producer_state(producer: &v1::ProducerState) -> Result<(ProducerId, ProducerE
     if producer.first_sequence < 0 {
         return Err(invalid("producer.first_sequence", "it must not be negative"));
     }
-    let (id, first) = (ProducerId::new(producer.producer_id), Sequence::new(producer.first_sequence));
+    let id = ProducerId::new(producer.producer_id);
+    let first = Sequence::new(producer.first_sequence);
     Ok((id, ProducerEpoch::new(epoch), first))
 }
 

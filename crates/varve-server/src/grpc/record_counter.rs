@@ -87,7 +87,8 @@ impl RecordCounter {
         if self.nested.is_empty() {
             return Ok(0);
         }
-        let (mut count, mut rest) = (0, piece);
+        let mut count = 0;
+        let mut rest = piece;
         loop {
             let skipped = self.skip.min(rest.len());
             self.skip -= skipped;

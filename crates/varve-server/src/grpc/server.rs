@@ -67,8 +67,10 @@ impl GrpcServer {
         let stream = TokioIo::new(BatchedWrites::new(connection, RESPONSE_BUFFER_BYTES));
         let http2 = http2_for(&caller);
         let at_age = |more: Duration| ConnectionExpiry::at_age(age_max.map(|age_max| age_max + more));
-        let (expiry, end) = (at_age(Duration::ZERO), at_age(CONNECTION_AGE_GRACE));
-        let (services, is_stopping) = (self.services.clone(), self.stop.is_cancelled());
+        let expiry = at_age(Duration::ZERO);
+        let end = at_age(CONNECTION_AGE_GRACE);
+        let services = self.services.clone();
+        let is_stopping = self.stop.is_cancelled();
         // Each poll takes a lock of the token, which connections should not share.
         let close = Arc::new(self.stop.child_token());
         let info = ConnectInfo {

@@ -428,7 +428,8 @@ async fn entries_of(call: &Call, resource_type: i8, name: &str) -> Result<Vec<En
         TOPIC => {
             call.ctx.authorize(Action::Describe, name).await?;
             let topic = call.broker().topics.get(name).await?;
-            let (own, replication_factor) = (&topic.definition.settings, topic.definition.replication_factor);
+            let own = &topic.definition.settings;
+            let replication_factor = topic.definition.replication_factor;
             Ok(entries(own, replication_factor, call.broker().topics.defaults()))
         }
         BROKER | BROKER_LOGGER => {

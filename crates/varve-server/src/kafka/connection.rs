@@ -166,7 +166,8 @@ pub(super) async fn serve(
     caller: Caller,
     age_max: Option<Duration>,
 ) {
-    let (addr, slot) = (connection.peer_addr(), connection.slot());
+    let addr = connection.peer_addr();
+    let slot = connection.slot();
     let close = connection.close_token();
     let (read, write) = split(connection);
     let (queue, answers) = mpsc::channel(KAFKA_REQUESTS_WAITING_MAX);
@@ -438,7 +439,8 @@ impl Session {
     /// replicated together. Everything else begins when the earlier requests are answered.
     async fn begin(&mut self, arrived: Arrived) -> Result<PendingAnswer, ConnectionError> {
         let Arrived { header, api, body, memory } = arrived;
-        let (correlation_id, version) = (header.correlation_id, header.api_version);
+        let correlation_id = header.correlation_id;
+        let version = header.api_version;
         if api == ApiKey::ApiVersions {
             return Ok(metadata::api_versions(correlation_id, version));
         }
@@ -537,7 +539,8 @@ impl Session {
     async fn log_in_without_header(&mut self, first: u8) -> Result<Option<PendingAnswer>, ConnectionError> {
         let mut length = [first; 4];
         in_time(ARRIVAL_PAUSE_MAX, self.read.read_exact(&mut length[1..])).await?;
-        let (bytes, max) = (u32::from_be_bytes(length) as usize, UNAUTHENTICATED_REQUEST_BYTES_MAX);
+        let bytes = u32::from_be_bytes(length) as usize;
+        let max = UNAUTHENTICATED_REQUEST_BYTES_MAX;
         if bytes > max {
             return Err(ConnectionError::TooLarge { bytes, max });
         }

@@ -55,7 +55,8 @@ pub(super) async fn heartbeat(
     call: Call,
     request: ConsumerGroupHeartbeatRequest,
 ) -> ConsumerGroupHeartbeatResponse {
-    let (member_id, member_epoch) = (request.member_id.clone(), request.member_epoch);
+    let member_id = request.member_id.clone();
+    let member_epoch = request.member_epoch;
     let answered = match member_epoch {
         LEAVE_GROUP_MEMBER_EPOCH | LEAVE_GROUP_STATIC_MEMBER_EPOCH => {
             let keep_assignment = member_epoch == LEAVE_GROUP_STATIC_MEMBER_EPOCH;
@@ -97,7 +98,8 @@ async fn member_heartbeat(
     };
     let is_joining = request.member_epoch == 0;
     if let Some(instance) = request.instance_id.as_deref().filter(|_| is_joining) {
-        let (group, within) = (&request.group_id, INSTANCE_RELEASED_AFTER);
+        let group = &request.group_id;
+        let within = INSTANCE_RELEASED_AFTER;
         // Others must not learn which instance ids a group has.
         let allowed = call.ctx.authorize_object(Action::Consume, Object::Group(group)).await;
         allowed.map_err(group_error)?;

@@ -121,7 +121,8 @@ async fn begin_reads(
         let found = find_topic(call, &topic.topic, topic.topic_id).await;
         (topic, found)
     };
-    let (mut requested, mut wanted) = (Vec::new(), Vec::new());
+    let mut requested = Vec::new();
+    let mut wanted = Vec::new();
     for (FetchTopic { topic: name, topic_id, partitions }, found) in serve_items(topics, find).await {
         requested.push(RequestedTopic { name, topic_id, partition_count: partitions.len() });
         wanted.extend(partitions.into_iter().map(|partition| (found.clone(), partition)));
@@ -417,7 +418,8 @@ fn replica_in_rack(call: &Call, target: &TopicPartition, rack: &str, offset: Off
         return None;
     }
     let id = *target.topic.definition.partitions.get(target.partition as usize)?;
-    let (state, alive) = (broker.view.state(), broker.view.alive());
+    let state = broker.view.state();
+    let alive = broker.view.alive();
     let placement = state.placement(id)?;
     // A new replica takes long to copy the records. It would refuse the client, which then asks the leader again, and
     // the leader would send it back.

@@ -24,7 +24,8 @@ pub(super) async fn list_groups(call: Call, request: ListGroupsRequest) -> ListG
     let filter = |names: Vec<String>| -> BTreeSet<String> {
         names.into_iter().map(|name| name.to_ascii_lowercase()).collect()
     };
-    let (states, types) = (filter(request.states_filter), filter(request.types_filter));
+    let states = filter(request.states_filter);
+    let types = filter(request.types_filter);
     let is_wanted = |filter: &BTreeSet<String>, value: &str| {
         filter.is_empty() || filter.contains(&value.to_ascii_lowercase())
     };

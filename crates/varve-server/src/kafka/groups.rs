@@ -142,7 +142,8 @@ pub(super) async fn sync_group(call: Call, request: SyncGroupRequest) -> SyncGro
 
 pub(super) async fn heartbeat(call: Call, request: HeartbeatRequest) -> HeartbeatResponse {
     let member = identity(&request.member_id, request.group_instance_id.as_deref());
-    let (group, generation) = (&request.group_id, request.generation_id);
+    let group = &request.group_id;
+    let generation = request.generation_id;
     let result = call.broker().classic_heartbeat(&call.ctx, group, &member, generation).await;
     HeartbeatResponse {
         error_code: call.error_to_code(result).err().unwrap_or_default(),

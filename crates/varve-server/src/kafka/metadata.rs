@@ -315,7 +315,8 @@ pub(super) async fn find_coordinators(
     request: FindCoordinatorRequest,
 ) -> FindCoordinatorResponse {
     if call.version >= 4 {
-        let (keys, key_type) = (distinct(request.coordinator_keys, String::clone), request.key_type);
+        let keys = distinct(request.coordinator_keys, String::clone);
+        let key_type = request.key_type;
         let coordinators = serve_items(keys, |key| find_coordinator(&call, key_type, key)).await;
         return FindCoordinatorResponse { coordinators, ..Default::default() };
     }

@@ -232,7 +232,9 @@ where
     F: Future<Output = T> + Send + 'a,
     T: Send + 'a,
 {
-    let (mut answers, mut wanted, mut seen) = (Vec::new(), Vec::new(), SeenPartitions::default());
+    let mut answers = Vec::new();
+    let mut wanted = Vec::new();
+    let mut seen = SeenPartitions::default();
     for (position, (name, mut partitions)) in topics.enumerate() {
         let topic: Arc<str> = name.as_str().into();
         seen.retain_new(Arc::clone(&topic), &mut partitions, &number);

@@ -67,7 +67,8 @@ async fn try_find_offset(
 ) -> Result<ListOffsetsPartitionResponse, ApiError> {
     let target = find_partition(call, Action::Describe, topic, partition).await?;
     // Not forwarded: after an error, clients look for the new leader.
-    let (broker, ctx) = (call.broker(), call.without_forwarding());
+    let broker = call.broker();
+    let ctx = call.without_forwarding();
     match timestamp {
         LATEST | EARLIEST | EARLIEST_LOCAL => {
             let has_left_group =
@@ -81,7 +82,8 @@ async fn try_find_offset(
             let progress = broker.local_progress(&ctx, &target, consistency).await?;
             let is_end = timestamp == LATEST;
             let offset = if is_end { progress.high_watermark } else { progress.log_start_offset };
-            let (offset, leader_epoch) = (int64(offset.get()), int32(progress.term.get()));
+            let offset = int64(offset.get());
+            let leader_epoch = int32(progress.term.get());
             return Ok(ListOffsetsPartitionResponse { offset, leader_epoch, ..Default::default() });
         }
         LATEST_TIERED => return Ok(ListOffsetsPartitionResponse::default()),

@@ -172,7 +172,8 @@ impl ProduceHandler {
         acks: Acks,
         bytes_left: &mut usize,
     ) -> Result<PendingProduce, ProduceError> {
-        let (broker, ctx) = (call.broker(), &call.ctx);
+        let broker = call.broker();
+        let ctx = &call.ctx;
         let topic = match call.version {
             ..=12 => {
                 TopicName::new(name).map_err(ApiError::from)?;
@@ -255,7 +256,8 @@ impl From<BatchError> for ProduceError {
 
 /// Waits for the outcomes, in the order in which the batches were sent. Also returns the last error.
 async fn wait_for_outcomes(call: &Call, topics: Vec<SentTopic>) -> (ProduceResponse, Option<ApiError>) {
-    let (mut response, mut last_error) = (ProduceResponse::default(), None);
+    let mut response = ProduceResponse::default();
+    let mut last_error = None;
     for SentTopic { name, topic_id, batches } in topics {
         let mut partition_responses = Vec::with_capacity(batches.len());
         for SentBatch { index, sent } in batches {

@@ -164,7 +164,9 @@ mod tests {
         let pki = TestPki::new("authority");
         let own = pki.issue_node("varve", "node-1", &["127.0.0.1"], NEW);
         let files = TlsFiles { cert: own.certificate, key: own.key, ca: pki.ca() };
-        let (server, peer, min_version) = (files.clone(), files, TlsVersion::default());
+        let server = files.clone();
+        let peer = files;
+        let min_version = TlsVersion::default();
         let tls = ServerTls::open(ServerTlsSettings { server, peer, crl: None, min_version }).unwrap();
         (open_port(limits, Some(tls)).await, ClientTls::anonymous(pki.ca(), None).unwrap())
     }
@@ -251,7 +253,8 @@ mod tests {
         assert_eq!((answer.error_code, user), (ErrorCode::NONE, None));
         let answer = String::from_utf8(answer.auth_bytes.to_vec()).unwrap();
         let fields: Vec<&str> = answer.split(',').map(|field| &field[2..]).collect();
-        let (salt, iterations) = (BASE64.decode(fields[1]).unwrap(), fields[2].parse().unwrap());
+        let salt = BASE64.decode(fields[1]).unwrap();
+        let iterations = fields[2].parse().unwrap();
         let mut salted = vec![0; hash.output_len()];
         pbkdf2::derive(pbkdf2, iterations, &salt, password.as_bytes(), &mut salted);
         let client_key = sign(&salted, "Client Key");
@@ -375,7 +378,8 @@ mod tests {
     #[tokio::test]
     async fn messages_after_version_0_of_the_handshake_have_no_headers() {
         let node = start().await;
-        let (server, mut port) = (kafka_server(&node), open_port(MuxLimits::default(), None).await);
+        let server = kafka_server(&node);
+        let mut port = open_port(MuxLimits::default(), None).await;
         for (password, is_right) in [("alice", true), ("x", false)] {
             let mut client = TcpStream::connect(port.local_addr()).await.unwrap();
             let header = RequestHeader { api_key: ApiKey::SaslHandshake as i16, ..Default::default() };

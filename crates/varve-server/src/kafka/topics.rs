@@ -58,7 +58,8 @@ async fn create_topic(
     let replication_factor =
         number(replication_factor.into(), ErrorCode::INVALID_REPLICATION_FACTOR, "replicas")?;
     let replicas = replication_factor.unwrap_or(call.broker().topics.defaults().replication_factor);
-    let (mut change, mut settings) = (SettingsChange::default(), TopicSettings::default());
+    let mut change = SettingsChange::default();
+    let mut settings = TopicSettings::default();
     for CreatableTopicConfig { name, value } in configs {
         configs::set(&mut change, &name, value.as_deref(), replicas)?;
     }

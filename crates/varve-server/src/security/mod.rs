@@ -61,7 +61,8 @@ impl Security {
         let started = blocking.run(move || PolicyWatcher::start(source, blocking)).await;
         let (authorizer, policy_watcher) = started.map_err(|error| StartError::Policy(error.to_string()))?;
         let access = Arc::new(AccessControl::new(authorizer, &env.telemetry));
-        let (reload_tls, reload_policy) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
+        let reload_tls = Arc::new(Notify::new());
+        let reload_policy = Arc::new(Notify::new());
         let watch_certificates = watch::certificates(
             env.clone(),
             tls.clone(),

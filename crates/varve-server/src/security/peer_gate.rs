@@ -207,10 +207,12 @@ mod tests {
     use varve_controller::{Command, FeatureLevel};
 
     fn register(metadata: &mut Metadata, name: &str) {
-        let (name, rpc_addr) = (name.to_owned(), "host:1".to_owned());
-        let (gossip_addr, rack) = ("host:2".to_owned(), String::new());
-        let (feature_level, replaces) =
-            (FeatureLevel::SUPPORTED, metadata.node_by_name(&name).map(|node| node.id));
+        let name = name.to_owned();
+        let rpc_addr = "host:1".to_owned();
+        let gossip_addr = "host:2".to_owned();
+        let rack = String::new();
+        let feature_level = FeatureLevel::SUPPORTED;
+        let replaces = metadata.node_by_name(&name).map(|node| node.id);
         let register = Command::RegisterNode { name, rpc_addr, gossip_addr, rack, feature_level, replaces };
         metadata.apply(&register).unwrap();
     }

@@ -38,7 +38,8 @@ pub(super) async fn certificates(
             () = reload_requested.notified() => true,
             _ = ticks.tick() => false,
         };
-        let (reloaded_tls, rule) = (tls.clone(), peers.clone());
+        let reloaded_tls = tls.clone();
+        let rule = peers.clone();
         match env.blocking.run(move || reload_if_changed(&reloaded_tls, &rule)).await {
             Ok(false) => reported = ReportedError::default(),
             Ok(true) => {
@@ -125,7 +126,8 @@ fn warn_about_revocations(tls: &ServerTls, now: SystemTime) {
     let now = now.duration_since(SystemTime::UNIX_EPOCH).map_or(0, |since| since.as_secs());
     let left = end.saturating_sub(i64::try_from(now).unwrap_or(i64::MAX));
     if left < CRL_WARNING_TIME.as_secs().cast_signed() {
-        let (file, hours_left) = (file.display(), left / 3600);
+        let file = file.display();
+        let hours_left = left / 3600;
         tracing::warn!(%file, hours_left, "renew the revocation list: once it has expired, all certificates of its CA are rejected");
     }
 }
@@ -148,7 +150,8 @@ mod tests {
 
     #[test]
     fn warnings_are_repeated_after_a_day_or_when_the_clock_is_set_back() {
-        let (now, second) = (SystemTime::UNIX_EPOCH + 1000 * WARN_INTERVAL, Duration::from_secs(1));
+        let now = SystemTime::UNIX_EPOCH + 1000 * WARN_INTERVAL;
+        let second = Duration::from_secs(1);
         assert!(is_warning_due(None, now));
         assert!(!is_warning_due(Some(now), now));
         assert!(!is_warning_due(Some(now), now + WARN_INTERVAL - second));
@@ -161,7 +164,9 @@ mod tests {
         let pki = TestPki::new("authority");
         let own = pki.issue_node("varve", "node-1", &[], NEW);
         let files = TlsFiles { cert: own.certificate.clone(), key: own.key.clone(), ca: pki.ca() };
-        let (server, peer, min_version) = (files.clone(), files, TlsVersion::default());
+        let server = files.clone();
+        let peer = files;
+        let min_version = TlsVersion::default();
         let tls = ServerTls::open(ServerTlsSettings { server, peer, crl: None, min_version }).unwrap();
         let (_, before) = tls.peer_certificate();
         let peers = PeerRule::of(&before, "node-1").unwrap();

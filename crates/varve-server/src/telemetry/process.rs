@@ -24,8 +24,8 @@ pub(crate) fn files_open() -> Option<u64> {
 
 /// Seconds since the process was started.
 pub(crate) fn uptime() -> Option<f64> {
-    let (stat, uptime) =
-        (fs::read_to_string("/proc/self/stat").ok()?, fs::read_to_string("/proc/uptime").ok()?);
+    let stat = fs::read_to_string("/proc/self/stat").ok()?;
+    let uptime = fs::read_to_string("/proc/uptime").ok()?;
     uptime_seconds(&stat, &uptime)
 }
 

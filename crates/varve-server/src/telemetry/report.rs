@@ -161,7 +161,8 @@ pub(crate) fn register_broker(telemetry: &Telemetry, broker: &Arc<Broker>, topic
         }
     });
     register_groups(telemetry, group_metrics);
-    let (budget, limit) = (produce_budget.clone(), produce_budget.limit_bytes());
+    let budget = produce_budget.clone();
+    let limit = produce_budget.limit_bytes();
     telemetry.observe(&c::IN_FLIGHT, move |report| report(budget.used_bytes() as f64, &[]));
     telemetry.observe(&c::IN_FLIGHT_LIMIT, move |report| report(limit as f64, &[]));
     let metadata = view.metadata.clone();
@@ -240,7 +241,8 @@ fn register_topics(telemetry: &Telemetry, topics: &Topics, topics_max: usize) {
 
 fn register_partitions(telemetry: &Telemetry, view: &ClusterView, topics: &Topics) {
     let observe = |metric: &Metric, is_counted: fn(&ClusterView, &Partition) -> bool| {
-        let (view, topics) = (view.clone(), topics.clone());
+        let view = view.clone();
+        let topics = topics.clone();
         telemetry.observe(metric, move |report| {
             let count = count_open(&topics, |partition| is_counted(&view, partition));
             report(count as f64, &[KeyValue::new("group", "partitions")]);
@@ -256,7 +258,8 @@ fn register_partitions(telemetry: &Telemetry, view: &ClusterView, topics: &Topic
         report((damaged + unopened) as f64, &[]);
     });
     let observe = |metric: &Metric, value: fn(&varve_controller::Health, &Topics) -> usize| {
-        let (view, topics) = (view.clone(), topics.clone());
+        let view = view.clone();
+        let topics = topics.clone();
         telemetry.observe(metric, move |report| {
             report(value(&view.state().health(&view.liveness()), &topics) as f64, &[]);
         });

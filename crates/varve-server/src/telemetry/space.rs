@@ -61,7 +61,8 @@ impl Trend {
     }
 
     fn time_to_full(&self) -> Option<Duration> {
-        let ((first_at, first), (last_at, last)) = (self.measurements.front()?, self.measurements.back()?);
+        let (first_at, first) = self.measurements.front()?;
+        let (last_at, last) = self.measurements.back()?;
         let passed = last_at.duration_since(*first_at);
         let used = first.available_bytes.checked_sub(last.available_bytes).filter(|used| *used > 0)?;
         if passed < ESTIMATE_TIME_MIN {
@@ -77,7 +78,8 @@ mod tests {
     use super::*;
 
     fn trend(available: &[u64]) -> Trend {
-        let (mut trend, begun) = (Trend::default(), Instant::now());
+        let mut trend = Trend::default();
+        let begun = Instant::now();
         for (at, available_bytes) in (0..).zip(available) {
             let space = DiskSpace { available_bytes: *available_bytes, total_bytes: 10_000 };
             trend.note(begun + MEASURE_INTERVAL * at, space);

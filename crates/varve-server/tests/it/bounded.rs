@@ -52,7 +52,8 @@ async fn produce_fails_with_overloaded_at_the_in_flight_limit() {
     let blocked = disk.block(OpKind::Sync);
     let mut in_flight = JoinSet::new();
     for _ in 0..3 {
-        let (mut log, request) = (log.clone(), six_mib.clone());
+        let mut log = log.clone();
+        let request = six_mib.clone();
         in_flight.spawn(async move { log.produce(request).await });
     }
     // Two fit within the limit and wait for the disk. The third fails at once.
@@ -131,7 +132,9 @@ async fn streams_without_memory_do_not_block_their_connection() {
     let sent = Arc::new(AtomicUsize::new(0));
     let mut streams = JoinSet::new();
     for _ in 0..8 {
-        let (mut log, batch, sent) = (log.clone(), six_mib.clone(), Arc::clone(&sent));
+        let mut log = log.clone();
+        let batch = six_mib.clone();
+        let sent = Arc::clone(&sent);
         let requests = futures::stream::iter(1..=100).map(move |request_id| {
             sent.fetch_add(1, Ordering::Relaxed);
             v1::ProduceStreamRequest { request_id, batch: Some(batch.clone()) }
@@ -178,7 +181,8 @@ async fn leave_unread(node: &Node, method: &str, request: &impl Message, count: 
 async fn unread_answers_to_single_reads_use_limited_memory() {
     let node = Node::start(env_on(&FaultyDisk::new(1)), config()).await.unwrap();
     let mut log = LogServiceClient::new(connect(&node).await);
-    let (count, one) = (20, encoded(&batch(&[&vec![0; 50_000][..]], Compression::None)));
+    let count = 20;
+    let one = encoded(&batch(&[&vec![0; 50_000][..]], Compression::None));
     for _ in 0..count {
         log.produce(one.clone()).await.unwrap();
     }
@@ -358,16 +362,19 @@ async fn node_at_the_client_limit_serves_other_nodes() {
         partitions.find(|one| one.leader == Some(cluster.member(number).id())).unwrap().partition
     };
     let topic = cluster.describe(TOPIC).await;
-    let (here, there) = (led_by(&topic, 2), led_by(&topic, 3));
+    let here = led_by(&topic, 2);
+    let there = led_by(&topic, 3);
     let one = encoded(&batch(&[&vec![0; MIB - 9]], Compression::None));
 
     // Nodes 1 and 3 reach each other, but node 2 cannot reach node 3.
     cluster.switchboard.isolate(3, [2]);
-    let (sent, answered) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
+    let sent = Arc::new(AtomicUsize::new(0));
+    let answered = Arc::new(AtomicUsize::new(0));
     let mut streams = JoinSet::new();
     for _ in 0..4 {
         let mut log = LogServiceClient::new(connect(&cluster.member(2).node).await);
-        let (sent, answered) = (Arc::clone(&sent), Arc::clone(&answered));
+        let sent = Arc::clone(&sent);
+        let answered = Arc::clone(&answered);
         let batch = v1::ProduceRequest { partition: Some(there), ..one.clone() };
         let requests = futures::stream::iter(1..=100).map(move |request_id| {
             sent.fetch_add(1, Ordering::Relaxed);

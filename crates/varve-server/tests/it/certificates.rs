@@ -113,7 +113,8 @@ pub(crate) async fn connect(addr: &str, files: TlsFiles) -> Result<Channel, Hand
 pub(crate) async fn connect_with(addr: &str, tls: ClientTls) -> Result<Channel, HandshakeError> {
     let host_port = addr.to_owned();
     let connector = tower::service_fn(move |_: Uri| {
-        let (tls, host_port) = (tls.clone(), host_port.clone());
+        let tls = tls.clone();
+        let host_port = host_port.clone();
         async move {
             let stream = TcpStream::connect(&host_port).await?;
             let connected = tls.connect(&host_port, stream).map_err(HandshakeError::into_io).await?;

@@ -309,9 +309,11 @@ async fn nodes_without_bootstrap_wait_for_init_cluster() {
             ..config()
         }
     };
-    let (first, second) = (settings(1), settings(2));
+    let first = settings(1);
+    let second = settings(2);
     let addr = first.rpc_addr;
-    let (disk_1, disk_2) = (FaultyDisk::new(1), FaultyDisk::new(2));
+    let disk_1 = FaultyDisk::new(1);
+    let disk_2 = FaultyDisk::new(2);
     let starting = tokio::spawn(async move {
         tokio::join!(Node::start(env_on(&disk_1), first), Node::start(env_on(&disk_2), second))
     });
@@ -328,7 +330,8 @@ async fn nodes_without_bootstrap_wait_for_init_cluster() {
     let mut cluster = ClusterServiceClient::new(channel);
     let created = within(cluster.init_cluster(v1::InitClusterRequest {})).await.unwrap().into_inner();
     let (first, second) = within(starting).await.unwrap();
-    let (first, second) = (first.unwrap(), second.unwrap());
+    let first = first.unwrap();
+    let second = second.unwrap();
     assert_eq!(first.identity().cluster_id, created.cluster_id);
     assert_eq!(second.identity().cluster_id, created.cluster_id);
     refused(within(cluster.init_cluster(v1::InitClusterRequest {})).await, Reason::ClusterExists);

@@ -428,7 +428,8 @@ async fn fill(node: &TestNode, request: &v1::ProduceRequest) -> Filled {
     let mut waiting = JoinSet::new();
     let mut acknowledged = 0;
     loop {
-        let (mut log, request) = (node.log.clone(), request.clone());
+        let mut log = node.log.clone();
+        let request = request.clone();
         waiting.spawn(async move { log.produce(request).await });
         let pause = Duration::from_millis(20);
         if let Ok(Some(finished)) = tokio::time::timeout(pause, waiting.join_next()).await {

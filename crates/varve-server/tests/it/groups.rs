@@ -75,7 +75,8 @@ impl Reports {
 
     /// Reads as a member until the task is aborted. The member then does not leave the group.
     fn start(&self, tasks: &mut JoinSet<()>, member: usize, group: GroupBuilder) -> tokio::task::AbortHandle {
-        let (sender, rebalances) = (self.sender.clone(), Arc::clone(&self.rebalances));
+        let sender = self.sender.clone();
+        let rebalances = Arc::clone(&self.rebalances);
         let group = group.topics([ORDERS]);
         let group =
             group.on_rebalance(move |change| rebalances.lock().unwrap().push((member, change.clone())));
@@ -142,7 +143,8 @@ async fn members_share_a_topic_and_read_each_record_once() {
     let cluster = TestCluster::start(3).await;
     let client = client(&cluster).await;
     create(&client, 6).await;
-    let (mut reports, mut tasks) = (Reports::new(), JoinSet::new());
+    let mut reports = Reports::new();
+    let mut tasks = JoinSet::new();
     for member in 0..3 {
         reports.start(&mut tasks, member, client.group(GROUP));
     }
@@ -178,12 +180,14 @@ async fn a_member_can_have_any_timeouts() {
 #[tokio::test]
 async fn the_partitions_of_a_dead_member_move_and_continue_at_their_offsets() {
     let (cluster, client) = start(4).await;
-    let (mut reports, mut tasks) = (Reports::new(), JoinSet::new());
+    let mut reports = Reports::new();
+    let mut tasks = JoinSet::new();
     reports.start(&mut tasks, 0, client.group(GROUP));
     // A separate runtime, so that all tasks of the member can be killed.
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let address = format!("varve://{}", cluster.any().node.rpc_addr());
-    let (sender, group) = (reports.sender.clone(), GROUP);
+    let sender = reports.sender.clone();
+    let group = GROUP;
     runtime.spawn(async move {
         let client = Client::connect(&address).await.unwrap();
         let group = client.group(group).topics([ORDERS]).session_timeout(Duration::from_secs(1));
@@ -211,7 +215,8 @@ async fn a_new_coordinator_continues_without_a_rebalance() {
     let mut cluster = TestCluster::start(3).await;
     let client = client(&cluster).await;
     create(&client, 10).await;
-    let (mut reports, mut tasks) = (Reports::new(), JoinSet::new());
+    let mut reports = Reports::new();
+    let mut tasks = JoinSet::new();
     for member in 0..10 {
         reports.start(&mut tasks, member, client.group(GROUP));
     }
@@ -240,7 +245,8 @@ async fn a_new_coordinator_continues_without_a_rebalance() {
 async fn added_partitions_are_assigned_and_a_new_topic_of_the_same_name_starts_fresh() {
     let cluster = TestCluster::start(1).await;
     let client = client(&cluster).await;
-    let (mut reports, mut tasks) = (Reports::new(), JoinSet::new());
+    let mut reports = Reports::new();
+    let mut tasks = JoinSet::new();
     // The topic does not exist yet.
     reports.start(&mut tasks, 0, client.group(GROUP));
     until_stable_members(&client, 1).await;
@@ -378,7 +384,8 @@ async fn offsets_of_many_partitions_fit_into_one_commit() {
 #[tokio::test]
 async fn offsets_have_the_current_time_after_the_clock_was_corrected() {
     const HOUR: i64 = 3600;
-    let (clock, disk) = (Arc::new(ManualClock::new(1_700_000_000_000)), FaultyDisk::new(1));
+    let clock = Arc::new(ManualClock::new(1_700_000_000_000));
+    let disk = FaultyDisk::new(1);
     let env = Env { clock: Arc::clone(&clock) as _, ..env_on(&disk) };
     let mut node = TestNode::start_in(env, disk, config()).await;
     node.create_topic(ORDERS, 1).await;
@@ -399,7 +406,8 @@ async fn consumer_of_new_records_reads_an_added_partition_from_its_start() {
     produce(&client, 1, 0..5).await;
     let group = client.group(GROUP).topics([ORDERS]).from(ReadFrom::End);
     let mut consumer = within(group.join()).await.unwrap();
-    let (name, partitions) = (ORDERS.to_owned(), Some(2));
+    let name = ORDERS.to_owned();
+    let partitions = Some(2);
     let request = v1::AlterTopicRequest { name, partitions, ..Default::default() };
     within(client.alter_topic(request)).await.unwrap();
     // To the new partition, which the consumer does not read yet.
@@ -413,12 +421,14 @@ async fn consumer_of_new_records_reads_an_added_partition_from_its_start() {
 async fn consumer_skips_records_from_before_its_start_time() {
     const NOW: i64 = 1_700_000_000_000;
     const HOUR: i64 = 3_600_000;
-    let (clock, disk) = (Arc::new(ManualClock::new(NOW)), FaultyDisk::new(1));
+    let clock = Arc::new(ManualClock::new(NOW));
+    let disk = FaultyDisk::new(1);
     let env = Env { clock: Arc::clone(&clock) as _, ..env_on(&disk) };
     let mut node = TestNode::start_in(env, disk, config()).await;
     node.create_topic(ORDERS, 1).await;
     let client = within(Client::connect(&format!("varve://{}", node.node.rpc_addr()))).await.unwrap();
-    let (mut reports, mut tasks) = (Reports::new(), JoinSet::new());
+    let mut reports = Reports::new();
+    let mut tasks = JoinSet::new();
     let from = ReadFrom::Time(Timestamp::new(NOW + HOUR));
     reports.start(&mut tasks, 0, client.group(GROUP).from(from));
     until(async || {
@@ -483,7 +493,8 @@ async fn partition_without_a_leader_does_not_delay_the_others() {
     let dead = partitions[0].leader;
     cluster.kill(cluster.number_of(dead.unwrap()).unwrap());
 
-    let (mut reports, mut tasks) = (Reports::new(), JoinSet::new());
+    let mut reports = Reports::new();
+    let mut tasks = JoinSet::new();
     reports.start(&mut tasks, 0, client.group(GROUP).from(ReadFrom::End));
     let led = partitions.iter().filter(|partition| partition.leader != dead).map(|found| found.partition);
     let led: BTreeSet<u32> = led.collect();
@@ -509,7 +520,8 @@ async fn consumer_continues_at_the_nearest_offset_if_that_of_the_group_is_outsid
     let (_cluster, client) = start(1).await;
     produce(&client, 1, 0..10).await;
     within(client.set_group_offsets(GROUP, offset(100))).await.unwrap();
-    let (mut reports, mut tasks) = (Reports::new(), JoinSet::new());
+    let mut reports = Reports::new();
+    let mut tasks = JoinSet::new();
     let (sender, mut resets) = mpsc::unbounded_channel();
     let on_reset = move |reset: &OffsetReset| {
         sender.send((reset.from.get(), reset.to.get())).ok();

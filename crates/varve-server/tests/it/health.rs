@@ -91,7 +91,8 @@ async fn node_with_a_lost_disk_is_ready_once_its_replicas_have_been_replaced() {
     let replicas = cluster.describe(TOPIC).await.partitions.remove(0).replicas;
     // Without its disk, node 1 would create another cluster.
     let mut hosts = (2..=5).filter(|number| replicas.contains(&cluster.member(*number).id()));
-    let (stopped, lost) = (hosts.next().unwrap(), hosts.next().unwrap());
+    let stopped = hosts.next().unwrap();
+    let lost = hosts.next().unwrap();
     let former_id = cluster.member(lost).id();
     cluster.stop(stopped).await;
     cluster.kill(lost);
@@ -118,7 +119,8 @@ async fn unopened_replica_makes_the_node_unready_and_the_cluster_unhealthy() {
     cluster.stop(3).await;
     cluster.stop(2).await;
     let disk = cluster.disks[&3].clone();
-    let (dir, away) = (Path::new("/data/partitions/0000000001"), Path::new("/data/away"));
+    let dir = Path::new("/data/partitions/0000000001");
+    let away = Path::new("/data/away");
     disk.rename(dir, away).unwrap();
     cluster.join(3).await;
     for number in [1, 3] {

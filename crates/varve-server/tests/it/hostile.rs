@@ -63,7 +63,8 @@ async fn decompression_bomb_is_rejected() {
     // Many at a time, and in a stream, which continues.
     let mut calls = tokio::task::JoinSet::new();
     for _ in 0..32 {
-        let (mut log, request) = (node.log.clone(), request());
+        let mut log = node.log.clone();
+        let request = request();
         calls.spawn(async move { log.produce(request).await });
     }
     while let Some(refused) = within(calls.join_next()).await {

@@ -62,7 +62,8 @@ impl Service<Request<Body>> for Refusing {
 }
 
 fn joining(name: &str, rpc_addr: SocketAddr) -> v1::JoinClusterRequest {
-    let (name, rpc_addr) = (name.to_owned(), rpc_addr.to_string());
+    let name = name.to_owned();
+    let rpc_addr = rpc_addr.to_string();
     let feature_level = FeatureLevel::SUPPORTED.get();
     v1::JoinClusterRequest { name, rpc_addr, feature_level, ..Default::default() }
 }
@@ -72,7 +73,8 @@ async fn second_new_node_with_the_same_name_is_rejected() {
     let node = TestNode::start().await;
     // Both run, but gossip does not know them yet.
     let newcomer = || ApiError::new(Reason::NotInitialized, "it has no id yet");
-    let (first, second) = (Refusing::start(newcomer()).await, Refusing::start(newcomer()).await);
+    let first = Refusing::start(newcomer()).await;
+    let second = Refusing::start(newcomer()).await;
     let join = async |addr| node.cluster.clone().join_cluster(joining("same", addr)).await;
     let answers = within(async { tokio::join!(join(first), join(second)) }).await;
     let (refusal, joined, rejected) = match answers {

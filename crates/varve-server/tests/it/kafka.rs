@@ -317,7 +317,8 @@ async fn refused_changes_are_counted_as_errors() {
     let same = CreatePartitionsTopic { name: TOPIC.to_owned(), count: 1, assignments: None };
     let request = CreatePartitionsRequest { topics: vec![same], ..Default::default() };
     assert_eq!(client.ask(request).await.results[0].error_code, ErrorCode::INVALID_PARTITIONS);
-    let (resource_type, resource_name) = (2, "missing".to_owned());
+    let resource_type = 2;
+    let resource_name = "missing".to_owned();
     let missing = IncrementalAlterConfigsResource { resource_type, resource_name, ..Default::default() };
     let request = IncrementalAlterConfigsRequest { resources: vec![missing], ..Default::default() };
     assert_eq!(client.ask(request).await.responses[0].error_code, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
@@ -398,7 +399,8 @@ async fn client_that_uses_up_its_memory_does_not_stop_others() {
     create_topic(&mut client, 1, &[]).await;
     let addr = node.node.rpc_addr();
     let length = u32::try_from(KAFKA_PRODUCE_BYTES_MAX).unwrap().to_be_bytes();
-    let (key, version) = ((ApiKey::Produce as i16).to_be_bytes(), BY_NAME.to_be_bytes());
+    let key = (ApiKey::Produce as i16).to_be_bytes();
+    let version = BY_NAME.to_be_bytes();
     let mut announced = Vec::new();
     for _ in 0..=PRODUCE_BYTES_IN_FLIGHT_MAX / KAFKA_PRODUCE_BYTES_MAX {
         let mut client = KafkaClient::connect(addr).await;

@@ -63,7 +63,8 @@ async fn parent_of_data_directories_is_no_data_directory() {
 
 #[tokio::test]
 async fn cluster_ids_are_unique() {
-    let (one, other) = (TestNode::start().await, TestNode::start().await);
+    let one = TestNode::start().await;
+    let other = TestNode::start().await;
     assert_ne!(one.node.identity().cluster_id, other.node.identity().cluster_id);
 }
 

@@ -36,7 +36,8 @@ fn directories(disk: &FaultyDisk) -> Vec<String> {
 }
 
 fn request(topic: &str, partition: u32, value: &str) -> v1::ProduceRequest {
-    let (topic, records) = (topic.to_owned(), vec![record(value)]);
+    let topic = topic.to_owned();
+    let records = vec![record(value)];
     v1::ProduceRequest { topic, partition: Some(partition), records, ..Default::default() }
 }
 
@@ -123,7 +124,8 @@ impl Producing {
     /// Begins to produce to partition 0 of [`TOPIC`], one record after the other, with the retries that are safe.
     fn begin(cluster: &TestCluster) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
-        let (stopped, mut log) = (Arc::clone(&stop), cluster.member(1).log.clone());
+        let stopped = Arc::clone(&stop);
+        let mut log = cluster.member(1).log.clone();
         let task = tokio::spawn(async move {
             let mut acknowledged = BTreeMap::new();
             let mut number = 0;
@@ -165,7 +167,8 @@ async fn until_leaders_are_balanced(cluster: &TestCluster) {
                 *led.entry(leader).or_default() += 1;
             }
         }
-        let (most, least) = (led.values().max().unwrap(), led.values().min().unwrap());
+        let most = led.values().max().unwrap();
+        let least = led.values().min().unwrap();
         (most - least <= 1 && led.values().sum::<usize>() == 6, led)
     })
     .await;
@@ -298,7 +301,8 @@ async fn only_replica_moves_without_an_election_timeout() {
     // Node 1 leads the controller.
     let elsewhere = |partition: &v1::Partition| !partition.replicas.contains(&cluster.member(1).id());
     let moved = cluster.describe(TOPIC).await.partitions.into_iter().find(elsewhere).unwrap();
-    let (number, id) = (moved.partition, moved.replicas[0]);
+    let number = moved.partition;
+    let id = moved.replicas[0];
     assert_eq!(cluster.produce_request(1, request(TOPIC, number, "before")).await, 0);
     let mut client = cluster.member(1).cluster.clone();
     within(client.decommission_server(v1::DecommissionServerRequest { id, cancel: false })).await.unwrap();

@@ -69,7 +69,8 @@ async fn connect_and_send(node: &Node, files: TlsFiles) -> Result<Bytes, String>
 /// Joins the cluster as a node with this name and certificate. Returns its id.
 async fn join_as(node: &Node, certificate: TlsFiles, name: &str, rpc_addr: &str) -> u64 {
     let mut peer = cluster(node, certificate).await;
-    let (name, rpc_addr) = (name.to_owned(), rpc_addr.to_owned());
+    let name = name.to_owned();
+    let rpc_addr = rpc_addr.to_owned();
     let feature_level = FeatureLevel::SUPPORTED.get();
     let joining = v1::JoinClusterRequest { name, rpc_addr, feature_level, ..Default::default() };
     within(peer.join_cluster(joining)).await.unwrap().into_inner().node_id
@@ -331,9 +332,11 @@ async fn forwarded_requests_keep_the_identity_of_the_client() {
     let nodes = start_three(&certificates).await;
     let root = certificates.client("root");
     create_replicated_topic(&nodes[&1], root.clone()).await;
-    let (writer, nobody) = (certificates.client("writer"), certificates.client("nobody"));
+    let writer = certificates.client("writer");
+    let nobody = certificates.client("nobody");
     for node in nodes.values() {
-        let (mut writing, mut denied) = (log(node, writer.clone()).await, log(node, nobody.clone()).await);
+        let mut writing = log(node, writer.clone()).await;
+        let mut denied = log(node, nobody.clone()).await;
         for partition in 0..3 {
             let request = v1::ProduceRequest { partition: Some(partition), ..values(&["x"]) };
             within(writing.produce(request.clone())).await.unwrap();
@@ -374,7 +377,8 @@ async fn replication_continues_while_peer_connections_expire() {
     create_replicated_topic(&nodes[&1], root.clone()).await;
     let connections_before = network.0.load(Ordering::Relaxed);
     // The client's connections expire too, so each request uses a new one.
-    let (mut written, mut connections) = (0_u64, 0);
+    let mut written = 0_u64;
+    let mut connections = 0;
     until(async || {
         let mut log = log(&nodes[&1], root.clone()).await;
         if log.produce(values(&["x"])).await.is_ok() {

@@ -186,7 +186,8 @@ async fn producer_ids_are_unique() {
 /// A producer can outlive its cluster, and continue on a new one with the same address.
 #[tokio::test]
 async fn batch_of_a_producer_from_another_cluster_is_no_duplicate() {
-    let (mut former, mut node) = (TestNode::start().await, TestNode::start().await);
+    let mut former = TestNode::start().await;
+    let mut node = TestNode::start().await;
     let init = v1::InitProducerRequest::default;
     let outlived = former.log.init_producer(init()).await.unwrap().into_inner();
     let new = node.log.init_producer(init()).await.unwrap().into_inner();

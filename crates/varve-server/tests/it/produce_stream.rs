@@ -156,7 +156,8 @@ async fn stopping_node_answers_accepted_batches_and_advises_to_reconnect() {
     let TestNode { node: running, disk, .. } = node;
     let stopping = tokio::spawn(running.shutdown());
     // The stream continues for a moment. Every batch that it accepts is answered.
-    let (mut acknowledged, mut advised) = (HashSet::new(), false);
+    let mut acknowledged = HashSet::new();
+    let mut advised = false;
     let mut request_id = 1;
     let end = loop {
         request_id += 1;

@@ -165,8 +165,10 @@ async fn every_rpc_requires_its_permission() {
         assert_eq!(code_of(&outsider, rule.method).await != Code::PermissionDenied, is_open, "{rule:?}");
         // An authorized request succeeds, or fails because it is empty.
         let is_authorized = |code: Code| !matches!(code, Code::Unauthenticated | Code::PermissionDenied);
-        let (unknown, nobody) = (code_of(&unknown, rule.method).await, code_of(&nobody, rule.method).await);
-        let (root, peer) = (code_of(&root, rule.method).await, code_of(&peer, rule.method).await);
+        let unknown = code_of(&unknown, rule.method).await;
+        let nobody = code_of(&nobody, rule.method).await;
+        let root = code_of(&root, rule.method).await;
+        let peer = code_of(&peer, rule.method).await;
         let is_public = rule.requirement == Requirement::Anyone;
         assert!(
             if is_public { is_authorized(unknown) } else { unknown == Code::Unauthenticated },
@@ -337,9 +339,11 @@ async fn clients_without_a_certificate_have_few_calls_at_a_time() {
     // The client knows the server's limits from the first answer on.
     within(health.check(HealthCheckRequest::default())).await.unwrap();
     let calls_max = varve_server::UNAUTHENTICATED_CALLS_MAX as usize;
-    let (watches, mut calls) = (Arc::new(Mutex::new(Vec::new())), JoinSet::new());
+    let watches = Arc::new(Mutex::new(Vec::new()));
+    let mut calls = JoinSet::new();
     for _ in 0..4 * calls_max {
-        let (mut health, watches) = (health.clone(), Arc::clone(&watches));
+        let mut health = health.clone();
+        let watches = Arc::clone(&watches);
         calls.spawn(async move {
             let watch = health.watch(HealthCheckRequest::default()).await.unwrap();
             watches.lock().unwrap().push(watch);
@@ -385,7 +389,8 @@ async fn policy_of_the_book_allows_only_root_to_use_log_v1() {
         let client = async |name| {
             LogClient::new(within(connect(&addr(&node), certificates.client(name))).await.unwrap())
         };
-        let (mut root, mut nobody) = (client("root").await, client("nobody").await);
+        let mut root = client("root").await;
+        let mut nobody = client("nobody").await;
         refused(within(nobody.produce(produce())).await, Reason::PermissionDenied);
         refused(within(nobody.consume(consume())).await, Reason::PermissionDenied);
         let listed = within(root.get_servers(log_v1::GetServersRequest {})).await.unwrap().into_inner();
@@ -506,7 +511,8 @@ async fn policy_change_applies_to_forwarded_streams() {
 #[tokio::test(flavor = "multi_thread")]
 async fn rejected_certificates_are_explained() {
     let certificates = Certificates::new();
-    let (trusted, revoked) = (certificates.client("root"), certificates.client("revoked"));
+    let trusted = certificates.client("root");
+    let revoked = certificates.client("revoked");
     let mut settings = config();
     let mut security = certificates.security("node-1");
     security.tls.crl = Some(certificates.revoke(&revoked));
@@ -537,7 +543,8 @@ async fn rejected_certificates_are_explained() {
 
 #[tokio::test]
 async fn node_keeps_its_name_when_the_cluster_is_secured() {
-    let (certificates, disk) = (Certificates::new(), FaultyDisk::new(1));
+    let certificates = Certificates::new();
+    let disk = FaultyDisk::new(1);
     let node = within(Node::start(env_on(&disk), config())).await.unwrap();
     within(node.shutdown()).await.unwrap();
     let start = async |name: &str| {
@@ -659,8 +666,8 @@ async fn silent_slow_and_invalid_connections_are_closed() {
     let node = within(Node::start(env_on(&FaultyDisk::new(1)), settings)).await.unwrap();
     let pause = Duration::from_millis(50);
     // A TLS record with an impossible length, and an incomplete one.
-    let (huge, incomplete) =
-        (&b"\x16\x03\x03\xff\xff\x01\xff\xff\xff"[..], &b"\x16\x03\x01\x02\x00\x01\x00"[..]);
+    let huge = &b"\x16\x03\x03\xff\xff\x01\xff\xff\xff"[..];
+    let incomplete = &b"\x16\x03\x01\x02\x00\x01\x00"[..];
     let slow: Vec<&[u8]> = incomplete.chunks(1).cycle().take(200).collect();
     let garbage: Vec<u8> = (0..4096_u32).map(|n| (n.wrapping_mul(2_654_435_761) >> 24) as u8).collect();
     let others = async {
@@ -669,7 +676,8 @@ async fn silent_slow_and_invalid_connections_are_closed() {
             within(served.get_servers(v1::GetServersRequest {})).await.unwrap();
         }
     };
-    let (garbage, huge): ([&[u8]; 1], [&[u8]; 1]) = ([&garbage], [huge]);
+    let garbage: [&[u8]; 1] = [&garbage];
+    let huge: [&[u8]; 1] = [huge];
     let sending_garbage =
         futures::future::join_all((0..64).map(|_| send_until_closed(&node, &garbage, pause)));
     tokio::join!(

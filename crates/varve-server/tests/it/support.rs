@@ -164,7 +164,8 @@ pub(crate) fn values(values: &[&str]) -> v1::ProduceRequest {
 
 /// A request for a record of an idempotent producer, to partition 0 of [`TOPIC`].
 pub(crate) fn produced_by(identity: &v1::InitProducerResponse, first_sequence: i32) -> v1::ProduceRequest {
-    let (producer_id, producer_epoch) = (identity.producer_id, identity.producer_epoch);
+    let producer_id = identity.producer_id;
+    let producer_epoch = identity.producer_epoch;
     let producer = Some(v1::ProducerState { producer_id, producer_epoch, first_sequence });
     v1::ProduceRequest { producer, ..values(&["v"]) }
 }

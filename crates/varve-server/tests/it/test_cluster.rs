@@ -92,8 +92,11 @@ impl TestCluster {
     }
 
     fn on(dirs: Option<(TempDir, BTreeMap<usize, usize>)>, adjust: fn(&mut NodeConfig)) -> Self {
-        let (gossip, switchboard) = (MemoryNetwork::new(), Switchboard::default());
-        let (members, disks, clocks) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+        let gossip = MemoryNetwork::new();
+        let switchboard = Switchboard::default();
+        let members = BTreeMap::new();
+        let disks = BTreeMap::new();
+        let clocks = BTreeMap::new();
         let telemetry = BTreeMap::new();
         Self { gossip, switchboard, members, disks, dirs, clocks, telemetry, adjust }
     }
@@ -441,7 +444,8 @@ pub(crate) async fn until_stable<T>(mut count: impl AsyncFnMut() -> T) -> T
 where
     T: Copy + Default + PartialEq + std::fmt::Debug,
 {
-    let (mut last, mut unchanged) = (T::default(), 0);
+    let mut last = T::default();
+    let mut unchanged = 0;
     until(async || {
         let now = count().await;
         unchanged = if now == last && now != T::default() { unchanged + 1 } else { 0 };

@@ -297,7 +297,8 @@ async fn slow_deletion_does_not_block_other_topics() {
 async fn produce_waits_until_the_partition_is_open() {
     let mut node = TestNode::start().await;
     let blocked = node.disk.block(OpKind::CreateDir);
-    let (mut cluster, mut log) = (node.cluster.clone(), node.log.clone());
+    let mut cluster = node.cluster.clone();
+    let mut log = node.log.clone();
     let request = v1::CreateTopicRequest { name: TOPIC.to_owned(), partitions: 1, ..Default::default() };
     let creation = tokio::spawn(async move { cluster.create_topic(request).await });
     let list = async |node: &mut TestNode| {

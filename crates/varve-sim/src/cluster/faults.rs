@@ -260,7 +260,8 @@ impl FaultInjector {
         world.journal.note(&format!("nodes {some:?} are partitioned, one way: {one_way}"));
         for one in world.numbers().into_iter().filter(|number| some.contains(number)) {
             for other in world.numbers().into_iter().filter(|number| !some.contains(number)) {
-                let (one, other) = (name_of(one), name_of(other));
+                let one = name_of(one);
+                let other = name_of(other);
                 if one_way {
                     world.sim.partition_oneway(one, other);
                 } else {

@@ -50,7 +50,8 @@ impl World {
             .tcp_capacity(SEGMENTS_MAX)
             .min_message_latency(Duration::ZERO)
             .max_message_latency(Duration::from_millis(plan.latency_ms_max));
-        let (sim, gossip) = (builder.build(), MemoryNetwork::new());
+        let sim = builder.build();
+        let gossip = MemoryNetwork::new();
         let latency_ms_max = plan.latency_ms_max;
         let journal = journal.clone();
         let hosts = Vec::new();
@@ -63,7 +64,8 @@ impl World {
     /// Starts another node with an empty disk.
     pub(super) fn add(&mut self) {
         let number = self.hosts.len() + 1;
-        let (gossip, journal) = (self.gossip.clone(), self.journal.clone());
+        let gossip = self.gossip.clone();
+        let journal = self.journal.clone();
         let host = Host::new(number, self.seed, gossip, journal, self.sync, self.certificates.clone());
         self.journal.note(&format!("{} starts for the first time", host.name));
         let software = Rc::clone(&host);

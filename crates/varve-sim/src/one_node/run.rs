@@ -54,7 +54,8 @@ pub fn run(seed: u64, sync: SyncMode) -> OneNodeReport {
 
 async fn simulate(seed: u64, sync: SyncMode) -> OneNodeReport {
     let entropy = SeededEntropy::new(seed ^ 0x5157_0000);
-    let (recorder, values) = (Recorder::default(), Values::default());
+    let recorder = Recorder::default();
+    let values = Values::default();
     let mut producers: Vec<_> = (0..PRODUCERS).map(|n| producer(n, seed)).collect();
     let mut machine = Machine::new(seed, sync);
     for round in 0..ROUNDS {

@@ -52,9 +52,11 @@ fn a_seed_determines_the_trace_with_tls() {
 /// Runs a seed twice, and checks that the output is equal.
 fn run_twice(seed: u64) -> Output {
     let run = || simulate(seed, &["--trace", "--faults-ms", "2500"]);
-    let (one, other) = (run(), run());
+    let one = run();
+    let other = run();
     let lines = |output: &Output| String::from_utf8(output.stderr.clone()).unwrap();
-    let (one_stderr, other_stderr) = (lines(&one), lines(&other));
+    let one_stderr = lines(&one);
+    let other_stderr = lines(&other);
     for (number, (one, other)) in one_stderr.lines().zip(other_stderr.lines()).enumerate() {
         assert_eq!(one, other, "line {number} of the trace differs");
     }

@@ -78,11 +78,13 @@ impl LogState {
     /// Checks that the entries follow the last one, and returns them with their base offsets and parsed batches.
     /// Changes nothing.
     fn prepare(&self, entries: Vec<Entry>) -> Result<Vec<(Entry, Option<Batch>)>, AppendError> {
-        let (mut next_index, mut next_offset) = (self.next_index(), self.end_state.next_offset);
+        let mut next_index = self.next_index();
+        let mut next_offset = self.end_state.next_offset;
         let mut last_term = self.end_state.last.map(|last| last.term).unwrap_or_default();
         let mut prepared = Vec::with_capacity(entries.len());
         for entry in entries {
-            let (index, term) = (entry.log_id.index, entry.log_id.term);
+            let index = entry.log_id.index;
+            let term = entry.log_id.term;
             if index != next_index {
                 return Err(AppendError::NotContiguous { expected: next_index, found: index });
             }

@@ -77,7 +77,8 @@ impl Search {
         }
         for record in &batch.records(&Limits::default())? {
             let record = record?;
-            let (offset, create_time) = (record.offset, record.timestamp);
+            let offset = record.offset;
+            let create_time = record.timestamp;
             if (self.start..self.end).contains(&offset) && self.can_improve(create_time, offset) {
                 self.best = Some(TimestampedOffset { offset, create_time, term: entry.log_id.term });
             }

@@ -283,7 +283,8 @@ impl Recovery<'_> {
         let sparse_index = std::mem::take(&mut log.sparse_index);
         let last = log.segments.last_mut();
         let (previous, reset) = if next_index > last.segment.first_index {
-            let (sequence, end) = (last.segment.sequence, last.end);
+            let sequence = last.segment.sequence;
+            let end = last.end;
             let max_create_time = sparse_index.max_create_time();
             last.next_index = next_index;
             last.sparse_index = Some(Arc::new(sparse_index));
@@ -295,7 +296,8 @@ impl Recovery<'_> {
             self.chain.superseded.extend(replaced);
             (PreviousSegment::of(&header), header.reset)
         };
-        let (sequence, entropy) = (log.next_segment_sequence, &*self.shared.entropy);
+        let sequence = log.next_segment_sequence;
+        let entropy = &*self.shared.entropy;
         log.next_segment_sequence += 1;
         let header = new_header(self.partition, entropy, sequence, previous, &log.end_state, next_index);
         let header = SegmentHeader { reset, ..header };
@@ -359,7 +361,8 @@ fn start_at_head(
     let (state, damage) = match read {
         Ok(state) => (state, None),
         Err(reason) => {
-            let (file, position) = (segment.path.clone(), SEGMENT_HEADER_BYTES as u64);
+            let file = segment.path.clone();
+            let position = SEGMENT_HEADER_BYTES as u64;
             let damage = Damage { file, position, first_index: header.first_index, last_index: None, reason };
             (state_of_header(header), Some(damage))
         }

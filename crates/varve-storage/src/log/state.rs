@@ -231,7 +231,8 @@ pub(crate) struct PreviousSegment {
 impl PreviousSegment {
     /// The predecessor that a segment's header names.
     pub(crate) fn of(header: &SegmentHeader) -> Option<Self> {
-        let (sequence, end) = (header.previous_sequence, header.previous_end);
+        let sequence = header.previous_sequence;
+        let end = header.previous_end;
         (sequence > 0).then_some(Self { sequence, end, max_create_time: header.previous_create_time })
     }
 }

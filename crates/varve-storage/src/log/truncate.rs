@@ -61,7 +61,8 @@ impl LogInner {
 impl LogState {
     /// The first entry that a truncation removes; `None` if it removes nothing.
     fn first_removed(&self, last_kept: Option<Index>) -> Result<Option<Index>, TruncateError> {
-        let (first, next) = (self.first_index(), self.next_index());
+        let first = self.first_index();
+        let next = self.next_index();
         let from = last_kept.map_or(first, Index::next);
         if let Some(committed) = self.committed.filter(|committed| from <= *committed) {
             return Err(TruncateError::Committed { last_kept, committed });
@@ -127,7 +128,8 @@ impl LogWriter {
 impl Cut {
     /// A cut after the last entry of `kept`, whose create times are at most `max_create_time`.
     fn after(kept: KeptSegment, max_create_time: Option<Timestamp>, state: EndState) -> Self {
-        let (sequence, end) = (kept.segment.sequence, kept.end);
+        let sequence = kept.segment.sequence;
+        let end = kept.end;
         let previous = Some(PreviousSegment { sequence, end, max_create_time });
         Self { state, previous, kept: Some(kept), reset: false }
     }
@@ -198,7 +200,8 @@ fn replay_until(
     if let Some(gap) = replayed.scanned.gaps.first() {
         return Err(damaged(slot, gap.position, gap.first_index, gap.reason));
     }
-    let (next_index, end) = (replayed.state.next_index(), replayed.scanned.end);
+    let next_index = replayed.state.next_index();
+    let end = replayed.scanned.end;
     if next_index != from {
         return Err(damaged(slot, end, next_index, "entries before the cut are missing"));
     }

@@ -363,7 +363,8 @@ impl LogWriter {
             self.buffer.push(entry, durable_below, salt);
         }
         let len_bytes = self.buffer.len_bytes();
-        let (end, is_small) = (self.position + len_bytes, len_bytes < SMALL_GROUP_BYTES);
+        let end = self.position + len_bytes;
+        let is_small = len_bytes < SMALL_GROUP_BYTES;
         let mut zeros = 0;
         if is_small && end > self.allocated_end {
             zeros = self.zeros_after(end, log.segment_bytes());

@@ -78,7 +78,9 @@ fn acknowledged_entries_survive_a_shutdown_and_a_crash() {
         let (storage, log) = world.open_log();
         filled(&world, &log, 100);
         assert!(log.segments().len() > 3, "the log must span segments: {:?}", log.segments());
-        let (entries, batches, state) = (all_entries(&log), all_batches(&log), log.end_state());
+        let entries = all_entries(&log);
+        let batches = all_batches(&log);
+        let state = log.end_state();
         assert_eq!(entries.len(), 100);
         match mode {
             None => world.close(storage, log),
@@ -233,7 +235,8 @@ fn a_truncation_reads_its_segment_once() {
     take_reads(&world.disk);
     truncate(&world, &log, Some(3990)).unwrap();
     // Files are read in pieces of 1 MiB.
-    let (reads, pieces) = (take_reads(&world.disk), log.size_bytes().div_ceil(1 << 20) as usize);
+    let reads = take_reads(&world.disk);
+    let pieces = log.size_bytes().div_ceil(1 << 20) as usize;
     assert!(pieces > 3 && reads < 2 * pieces, "{reads} reads for {pieces} pieces");
 }
 

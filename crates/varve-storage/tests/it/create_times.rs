@@ -35,7 +35,8 @@ fn filled(world: &World, log: &PartitionLog) {
 }
 
 fn record(offset: u64, time: i64, term: u64) -> Option<TimestampedOffset> {
-    let (offset, create_time) = (Offset::new(offset), Timestamp::new(time));
+    let offset = Offset::new(offset);
+    let create_time = Timestamp::new(time);
     Some(TimestampedOffset { offset, create_time, term: Term::new(term) })
 }
 
@@ -135,7 +136,8 @@ fn damage_is_reported_if_it_may_contain_the_record() {
         append(&world, &log, vec![created(1, index, index as i64 * 10)]);
     }
     let segments = log.segments();
-    let (damaged, last) = (segments[1].first_index.get(), segments[2].first_index.get() - 1);
+    let damaged = segments[1].first_index.get();
+    let last = segments[2].first_index.get() - 1;
     world.close(storage, log);
     let paths = world.files(".log");
     let content = world.disk.contents(&paths[1]).unwrap();

@@ -13,7 +13,8 @@ fn a_log_cut_at_any_byte_keeps_the_entries_before_it() {
     for index in 0..6 {
         append(&world, &log, vec![sized(index, 1, 100)]);
     }
-    let (entries, end) = (all_entries(&log), log.size_bytes());
+    let entries = all_entries(&log);
+    let end = log.size_bytes();
     world.crash(CrashMode::SyncedOnly, Some(storage), Some(log));
     let path = world.files(".log").remove(0);
     for cut in first_position(&world, &path)..=end {
@@ -125,7 +126,8 @@ fn missing_and_invalid_indexes_are_rebuilt() {
     for index in 0..100 {
         append(&world, &log, vec![sized(index, 3, 1000)]);
     }
-    let (entries, batches) = (all_entries(&log), all_batches(&log));
+    let entries = all_entries(&log);
+    let batches = all_batches(&log);
     world.crash(CrashMode::SyncedOnly, Some(storage), Some(log));
     let indexes = world.files(".index");
     assert!(indexes.len() > 3);
@@ -345,7 +347,8 @@ fn a_log_with_an_unreadable_sector_in_its_last_segment_opens() {
     let entries = all_entries(&log);
     world.crash(CrashMode::SyncedOnly, Some(storage), Some(log));
     let path = world.files(".log").remove(0);
-    let (first, frame) = (first_position(&world, &path), varve_frame_len(&entries[0]));
+    let first = first_position(&world, &path);
+    let frame = varve_frame_len(&entries[0]);
     // No later entry confirms the last one as durable.
     for unreadable in [50, 99] {
         let copy = world.copy();

@@ -78,7 +78,8 @@ fn a_deletion_that_fails_after_the_reset_of_an_idle_log_is_retried() {
     };
     tick_twice();
     world.disk.fail_nth(OpKind::Remove, 0, ErrorKind::Other);
-    let (next_offset, last) = (Offset::new(50), Some(id(1, 49)));
+    let next_offset = Offset::new(50);
+    let last = Some(id(1, 49));
     let state = EndState { next_offset, last, ..EndState::default() };
     change(&world, |done| log.reset(state, done)).unwrap();
     assert_eq!(world.files(".log").len(), 2, "the deletion of the old segment fails");

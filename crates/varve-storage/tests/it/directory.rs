@@ -319,7 +319,8 @@ fn a_crash_during_a_second_removal_keeps_the_marker() {
         world.crash(CrashMode::ProcessOnly, Some(storage), Some(log));
         // Otherwise the new, empty replica would count as complete, and could vote.
         let storage = world.open();
-        let (was_removed, is_rejoining) = (storage.was_removed(PARTITION), storage.is_rejoining(PARTITION));
+        let was_removed = storage.was_removed(PARTITION);
+        let is_rejoining = storage.is_rejoining(PARTITION);
         assert!(was_removed.unwrap() || is_rejoining.unwrap(), "after {steps} steps");
     }
 }

@@ -86,7 +86,8 @@ fn write_fixture(dir: &Path, files: &[(PathBuf, Vec<u8>)]) {
 #[test]
 fn the_format_is_unchanged() {
     for clean in [true, false] {
-        let (dir, files) = (fixture_dir(clean), written(&history(clean)));
+        let dir = fixture_dir(clean);
+        let files = written(&history(clean));
         if std::env::var_os("VARVE_WRITE_FIXTURES").is_some() && !dir.exists() {
             write_fixture(&dir, &files);
         }

@@ -509,7 +509,8 @@ fn a_log_can_be_trimmed_while_a_truncation_or_a_reset_waits_for_space() {
         world.disk.set_capacity(Some(world.used_bytes()));
         let (done, ack) = callback();
         if is_reset {
-            let (next_offset, last) = (Offset::new(50), Some(id(1, 49)));
+            let next_offset = Offset::new(50);
+            let last = Some(id(1, 49));
             log.reset(EndState { next_offset, last, ..EndState::default() }, done);
         } else {
             log.truncate_after(Some(last_kept), done);

@@ -51,7 +51,8 @@ impl World {
     /// A copy with the same files.
     pub(crate) fn copy(&self) -> Self {
         let copy = Self::new(self.seed);
-        let (config, storage_config) = (self.config.clone(), self.storage_config.clone());
+        let config = self.config.clone();
+        let storage_config = self.storage_config.clone();
         Self { disk: self.disk.fork(self.seed), config, storage_config, ..copy }
     }
 

@@ -171,7 +171,8 @@ impl Model {
                 Some(known) => known,
                 None => (0, 0),
             };
-            let (epoch, sequence) = (ProducerEpoch::new(epoch), Sequence::new(sequence));
+            let epoch = ProducerEpoch::new(epoch);
+            let sequence = Sequence::new(sequence);
             builder.producer(ProducerId::new(producer.into()), epoch, sequence);
         }
         builder.build().unwrap().with_base_offset(Offset::new(self.next_offset()))
@@ -323,7 +324,8 @@ impl Run {
     }
 
     fn check(&self) {
-        let (log, model) = (self.log(), &self.model);
+        let log = self.log();
+        let model = &self.model;
         assert_eq!(log.next_offset().get(), model.next_offset());
         assert_eq!(log.last_log_id(), model.entries.last().map(|entry| entry.log_id));
         let first = self.first();
@@ -342,7 +344,8 @@ impl Run {
         assert_eq!(state.producers.len(), producers.len());
         for (id, (epoch, next)) in producers {
             let check = |sequence| {
-                let (epoch, sequence) = (ProducerEpoch::new(epoch), Sequence::new(sequence));
+                let epoch = ProducerEpoch::new(epoch);
+                let sequence = Sequence::new(sequence);
                 log.check_producer(ProducerId::new(id), epoch, sequence, 1)
             };
             assert_eq!(check(next), ProducerCheck::New);
@@ -367,7 +370,8 @@ impl Run {
     }
 
     fn check_create_times(&self) {
-        let (log, model) = (self.log(), &self.model);
+        let log = self.log();
+        let model = &self.model;
         let end = model.next_offset();
         for before in [end, end * 2 / 3] {
             let searched = model.records.get(model.log_start as usize..before as usize).unwrap_or_default();

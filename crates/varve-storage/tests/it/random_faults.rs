@@ -105,7 +105,11 @@ impl Run {
         world.config.tail_cache_bytes = 20_000;
         let open = Some(world.open_log());
         let model = Model::default();
-        let (acks, fault, full, may_lose_from, covered) = (Vec::new(), false, false, usize::MAX, 0);
+        let acks = Vec::new();
+        let fault = false;
+        let full = false;
+        let may_lose_from = usize::MAX;
+        let covered = 0;
         Self { world, open, model, acks, fault, full, may_lose_from, covered, mode }
     }
 
@@ -149,7 +153,8 @@ impl Run {
     }
 
     fn append(&mut self, specs: &[EntrySpec]) {
-        let (before, term) = (self.model.entries.len(), self.model.term);
+        let before = self.model.entries.len();
+        let term = self.model.term;
         let entries: Vec<_> = specs
             .iter()
             .map(|spec| {
@@ -264,7 +269,9 @@ impl Run {
 
     /// Records acknowledged entries.
     fn settle(&mut self) {
-        let (model, fault, full) = (&mut self.model, self.fault, self.full);
+        let model = &mut self.model;
+        let fault = self.fault;
+        let full = self.full;
         let mut refused = false;
         self.acks.retain(|(end, ack)| match take(ack) {
             Some(Ok(())) => {
@@ -376,7 +383,9 @@ impl Run {
 
 /// All entries that can be read. If a fault affects a read, the next attempt succeeds.
 fn all_served(log: &PartitionLog) -> Vec<Entry> {
-    let (mut entries, mut next, mut faults) = (Vec::new(), log.first_index(), 0);
+    let mut entries = Vec::new();
+    let mut next = log.first_index();
+    let mut faults = 0;
     loop {
         match log.entries(next, Index::new(u64::MAX), 4096) {
             Ok(some) => {

@@ -72,10 +72,13 @@ fn readers_never_see_a_reused_file() {
     let dir = tempfile::tempdir().unwrap();
     let storage = open(dir.path());
     let log = storage.create_partition(PARTITION, config()).unwrap();
-    let (done, reads) = (AtomicBool::new(false), AtomicU64::new(0));
+    let done = AtomicBool::new(false);
+    let reads = AtomicU64::new(0);
     thread::scope(|scope| {
         for reader in 0..3 {
-            let (log, done, reads) = (&log, &done, &reads);
+            let log = &log;
+            let done = &done;
+            let reads = &reads;
             scope.spawn(move || {
                 while !done.load(Ordering::Acquire) {
                     // From the first offset, near which segments are deleted, or close to it.
@@ -133,7 +136,8 @@ fn concurrent_appends_keep_their_order() {
     let (sender, answers) = mpsc::channel();
     thread::scope(|scope| {
         for _ in 0..THREADS {
-            let (log, sender) = (&log, sender.clone());
+            let log = &log;
+            let sender = sender.clone();
             scope.spawn(move || {
                 loop {
                     let index = log.last_log_id().map_or(0, |last| last.index.get() + 1);
@@ -168,7 +172,8 @@ fn files_that_are_saved_at_the_same_time_are_complete() {
     let log = storage.create_partition(PARTITION, config()).unwrap();
     thread::scope(|scope| {
         for number in 0..4_u8 {
-            let (storage, log) = (&storage, &log);
+            let storage = &storage;
+            let log = &log;
             scope.spawn(move || {
                 for _ in 0..500 {
                     storage.set_node_file(vec![number; 10_000].into()).unwrap();

@@ -162,7 +162,8 @@ fn open_and_missing_directories_are_rejected() {
 /// The offsets of the batches in the partition, and the number of findings.
 fn read_offsets(disk: &dyn Disk) -> (Vec<u64>, usize) {
     let storage = ReadOnlyStorage::open(disk, Path::new(DIR)).unwrap();
-    let (mut offsets, mut findings) = (Vec::new(), 0);
+    let mut offsets = Vec::new();
+    let mut findings = 0;
     let mut visit = |entry: Entry| {
         offsets.push(entry.base_offset.get());
         ControlFlow::Continue(())

@@ -28,7 +28,8 @@ fn panels(dashboard: &Value) -> impl Iterator<Item = &Value> {
 /// Recording rules are not included, since the dashboard must work without them.
 #[test]
 fn panels_use_existing_metrics() {
-    let (dashboard, known) = (dashboard(), KnownSeries::exported());
+    let dashboard = dashboard();
+    let known = KnownSeries::exported();
     let targets: Vec<_> = panels(&dashboard).flat_map(|panel| list(panel, "targets")).collect();
     assert!(targets.len() > 50, "only {} expressions were found", targets.len());
     for target in targets {
@@ -41,7 +42,8 @@ fn panels_use_existing_metrics() {
 
 #[test]
 fn variables_use_existing_labels() {
-    let (dashboard, known) = (dashboard(), KnownSeries::exported());
+    let dashboard = dashboard();
+    let known = KnownSeries::exported();
     let queries =
         list(&dashboard["templating"], "list").iter().filter(|variable| variable["type"] == "query");
     let mut names = BTreeSet::new();
@@ -77,7 +79,8 @@ fn panels_have_a_reference_value_and_a_unit() {
 #[test]
 fn panels_have_unique_ids_and_do_not_overlap() {
     let dashboard = dashboard();
-    let (mut ids, mut taken) = (BTreeSet::new(), BTreeSet::new());
+    let mut ids = BTreeSet::new();
+    let mut taken = BTreeSet::new();
     for panel in list(&dashboard, "panels") {
         let title = text(panel, "title");
         assert!(ids.insert(panel["id"].as_u64().unwrap()), "{title}: duplicate id");

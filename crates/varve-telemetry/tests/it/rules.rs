@@ -29,7 +29,8 @@ fn alerts(file: &Yaml) -> impl Iterator<Item = &Yaml> {
 
 #[test]
 fn rules_use_existing_metrics() {
-    let (file, known) = (Yaml::parse(&read(RULES)), recorded());
+    let file = Yaml::parse(&read(RULES));
+    let known = recorded();
     let expressions: Vec<_> = all_rules(&file).map(|rule| rule.text("expr")).collect();
     assert!(expressions.len() > 40, "only {} rules were found", expressions.len());
     let problems: Vec<_> = expressions.iter().flat_map(|expr| known.unknown_in(expr)).collect();
@@ -38,7 +39,8 @@ fn rules_use_existing_metrics() {
 
 #[test]
 fn alerts_have_a_severity_and_a_description() {
-    let (file, known) = (Yaml::parse(&read(RULES)), recorded());
+    let file = Yaml::parse(&read(RULES));
+    let known = recorded();
     for alert in alerts(&file) {
         let name = alert.text("alert");
         let severity = alert.get("labels").map_or("", |labels| labels.text("severity"));
@@ -56,7 +58,8 @@ fn alerts_have_a_severity_and_a_description() {
 
 #[test]
 fn alerts_match_the_headings_of_the_runbook() {
-    let (file, runbook) = (Yaml::parse(&read(RULES)), read(RUNBOOK));
+    let file = Yaml::parse(&read(RULES));
+    let runbook = read(RUNBOOK);
     let alerts: BTreeSet<_> = alerts(&file).map(|alert| alert.text("alert")).collect();
     let headings: BTreeSet<_> = runbook
         .lines()
@@ -68,7 +71,8 @@ fn alerts_match_the_headings_of_the_runbook() {
 
 #[test]
 fn alerts_have_firing_and_quiet_test_cases() {
-    let (rules, cases) = (Yaml::parse(&read(RULES)), Yaml::parse(&read(CASES)));
+    let rules = Yaml::parse(&read(RULES));
+    let cases = Yaml::parse(&read(CASES));
     let tests = cases.items("tests");
     for alert in alerts(&rules) {
         let name = alert.text("alert");
@@ -95,7 +99,8 @@ fn alerts_have_firing_and_quiet_test_cases() {
 /// A test case with an unknown metric proves nothing.
 #[test]
 fn test_cases_use_existing_metrics() {
-    let (cases, known) = (Yaml::parse(&read(CASES)), KnownSeries::exported());
+    let cases = Yaml::parse(&read(CASES));
+    let known = KnownSeries::exported();
     let series = cases.items("tests").iter().flat_map(|test| test.items("input_series"));
     let problems: Vec<_> = series.flat_map(|series| known.unknown_in(series.text("series"))).collect();
     assert!(problems.is_empty(), "{problems:#?}");

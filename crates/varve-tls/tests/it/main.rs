@@ -68,7 +68,8 @@ async fn the_server_sees_the_protocol_and_certificate() {
 
 #[tokio::test]
 async fn distinguishes_certificates_of_nodes_and_clients() {
-    let (clients, nodes) = (TestPki::new("clients"), TestPki::new("nodes"));
+    let clients = TestPki::new("clients");
+    let nodes = TestPki::new("nodes");
     let peer = files(&nodes, nodes.issue_node("varve", "node-1", &[], NEW));
     let server = ServerTls::open(ServerTlsSettings { peer, ..settings(&clients) }).unwrap();
     for (pki, is_peer) in [(&clients, false), (&nodes, true)] {
@@ -100,7 +101,8 @@ fn rejects_a_key_that_others_can_read() {
 #[tokio::test]
 async fn rejects_revoked_certificates_and_expired_lists() {
     let pki = TestPki::new("authority");
-    let (alice, bob) = (client(&pki, "alice"), client(&pki, "bob"));
+    let alice = client(&pki, "alice");
+    let bob = client(&pki, "bob");
     let revoking = |age| {
         let crl = Some(pki.revoke(&[&pki.path("alice.pem")], age));
         ServerTls::open(ServerTlsSettings { crl, ..settings(&pki) }).unwrap()
@@ -132,7 +134,8 @@ async fn rejects_revoked_certificates_and_expired_lists() {
 /// Only the first one would have an effect.
 #[test]
 fn second_revocation_list_of_the_same_ca_is_refused() {
-    let (clients, nodes) = (TestPki::new("clients"), TestPki::new("nodes"));
+    let clients = TestPki::new("clients");
+    let nodes = TestPki::new("nodes");
     let peer = files(&nodes, nodes.issue_node("varve", "node-1", &[], NEW));
     let crl = Some(clients.path("lists.pem"));
     let settings = ServerTlsSettings { peer, crl, ..settings(&clients) };
@@ -165,7 +168,8 @@ fn second_revocation_list_for_the_same_part_is_refused() {
 
 #[tokio::test]
 async fn an_expired_list_only_affects_its_own_ca() {
-    let (clients, nodes) = (TestPki::new("clients"), TestPki::new("nodes"));
+    let clients = TestPki::new("clients");
+    let nodes = TestPki::new("nodes");
     let peer = files(&nodes, nodes.issue_node("varve", "node-1", &[], NEW));
     let crl = Some(nodes.revoke(&[], EXPIRED));
     let server = ServerTls::open(ServerTlsSettings { peer, crl, ..settings(&clients) }).unwrap();
@@ -177,8 +181,10 @@ async fn an_expired_list_only_affects_its_own_ca() {
 
 #[tokio::test]
 async fn ca_can_be_replaced_by_one_of_the_same_name_while_there_is_a_revocation_list() {
-    let (old, new) = (TestPki::new("authority"), TestPki::new("authority"));
-    let (bob, carol) = (client(&old, "bob"), files(&new, new.issue_client("carol", NEW)));
+    let old = TestPki::new("authority");
+    let new = TestPki::new("authority");
+    let bob = client(&old, "bob");
+    let carol = files(&new, new.issue_client("carol", NEW));
     let crl = Some(old.revoke(&[], NEW));
     let settings = settings(&old);
     let carol = TlsFiles { ca: old.path("old.pem"), ..carol };
@@ -193,7 +199,8 @@ async fn ca_can_be_replaced_by_one_of_the_same_name_while_there_is_a_revocation_
 
 #[tokio::test]
 async fn a_node_learns_that_its_certificate_was_revoked() {
-    let (clients, nodes) = (TestPki::new("clients"), TestPki::new("nodes"));
+    let clients = TestPki::new("clients");
+    let nodes = TestPki::new("nodes");
     let peer = files(&nodes, nodes.issue_node("varve", "node-1", &[], NEW));
     let revoked = TlsFiles { ca: clients.ca(), ..files(&nodes, nodes.issue_client("node-2", NEW)) };
     let crl = Some(nodes.revoke(&[&revoked.cert], NEW));
@@ -207,7 +214,8 @@ async fn a_node_learns_that_its_certificate_was_revoked() {
 
 #[tokio::test]
 async fn reloads_valid_files_and_keeps_the_old_ones_otherwise() {
-    let (pki, other) = (TestPki::new("authority"), TestPki::new("another authority"));
+    let pki = TestPki::new("authority");
+    let other = TestPki::new("another authority");
     let server = ServerTls::open(settings(&pki)).unwrap();
     let foreign = files(&other, other.issue_client("alice", NEW));
     let ca_copy = pki.path("copy.pem");
@@ -235,7 +243,8 @@ async fn reloads_valid_files_and_keeps_the_old_ones_otherwise() {
 
 #[test]
 fn a_certificate_that_other_nodes_would_reject_is_not_loaded() {
-    let (pki, other) = (TestPki::new("authority"), TestPki::new("another authority"));
+    let pki = TestPki::new("authority");
+    let other = TestPki::new("another authority");
     let server = ServerTls::open(settings(&pki)).unwrap();
     let before = server.peer_certificate();
     let reload = || server.reload_if_changed(|_| Ok(()));
@@ -258,7 +267,8 @@ fn a_certificate_that_other_nodes_would_reject_is_not_loaded() {
 /// Clients that trust this CA can connect. Nodes that join verify the certificate with the CAs of the clients.
 #[tokio::test]
 async fn server_certificate_from_another_ca_than_those_of_the_clients_only_prevents_joining() {
-    let (clients, public) = (TestPki::new("clients"), TestPki::new("public"));
+    let clients = TestPki::new("clients");
+    let public = TestPki::new("public");
     let joining = ServerTls::open(settings(&clients)).unwrap();
     assert!(!joining.has_foreign_server_certificate());
     let issued = files(&public, public.issue_node("varve", "node-1", &["127.0.0.1"], NEW));
@@ -279,7 +289,8 @@ async fn server_certificate_from_another_ca_than_those_of_the_clients_only_preve
 
 #[test]
 fn errors_name_the_file_and_contain_no_key() {
-    let (pki, other) = (TestPki::new("authority"), TestPki::new("another authority"));
+    let pki = TestPki::new("authority");
+    let other = TestPki::new("another authority");
     let open = |change: &dyn Fn(&mut TlsFiles)| {
         let mut settings = settings(&pki);
         change(&mut settings.server);

@@ -36,7 +36,8 @@ fn read_all(batch: &Batch) {
         assert!(!valid);
         return;
     };
-    let (mut headers, size_bytes) = (0, records.size_bytes());
+    let mut headers = 0;
+    let size_bytes = records.size_bytes();
     for record in records.into_owned() {
         match record {
             Ok(record) => headers += record.headers.len(),

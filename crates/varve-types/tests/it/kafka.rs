@@ -29,7 +29,8 @@ fn batches_of_every_codec_are_decoded() {
 #[test]
 fn uncompressed_batches_have_the_same_encoding() {
     // Only the partition leader epoch differs, which the checksum does not cover.
-    let (theirs, ours) = (fixture(Compression::None), sample::batch(Compression::None));
+    let theirs = fixture(Compression::None);
+    let ours = sample::batch(Compression::None);
     assert_eq!(theirs.as_bytes()[..12], ours.as_bytes()[..12]);
     assert_eq!(theirs.as_bytes()[16..], ours.as_bytes()[16..]);
 }

@@ -68,7 +68,8 @@ proptest! {
         let mut builder = BatchBuilder::new(Compression::None);
         sample::push_all(&mut builder, &records);
         let batch = builder.build().unwrap().with_base_offset(Offset::new(9_000));
-        let (all, mut parts) = (batch.records(&Limits::default()).unwrap(), Vec::new());
+        let all = batch.records(&Limits::default()).unwrap();
+        let mut parts = Vec::new();
         while parts.len() < records.len() {
             let next = records[parts.len()].offset;
             let rest: Vec<Record> = all.clone().into_owned_from(next).collect::<Result<_, _>>().unwrap();

@@ -186,7 +186,8 @@ fn check_file(args: &CheckArgs, policy_file: &Path) -> Result<(), Failure> {
     if decision.allowed {
         return Ok(());
     }
-    let (subject, failure) = (&args.subject, denied(args));
+    let subject = &args.subject;
+    let failure = denied(args);
     Err(match decision.basis {
         Basis::NoRule { .. } if policy.rules_about(subject).is_empty() => {
             failure.hint("no rule applies to this subject; `varve acl list` lists the subjects")

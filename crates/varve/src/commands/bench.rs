@@ -240,7 +240,8 @@ impl Benchmark {
     /// Reads each partition from its start offset to its end, and iterates over all records.
     async fn read(&self, starts: &[(u32, u64)]) -> Result<Measurement, ClientError> {
         let started = Instant::now();
-        let (mut records, mut bytes) = (0, 0);
+        let mut records = 0;
+        let mut bytes = 0;
         for (partition, start) in starts {
             let consumer = self.connection.client.consumer(self.topic.as_str()).partitions([*partition]);
             let from = ReadFrom::Offset(Offset::new(*start));
@@ -328,7 +329,8 @@ impl Measurement {
     ) -> Self {
         let seconds = elapsed.as_secs_f64();
         let per_second = |count: u64| count as f64 / seconds.max(1e-9);
-        let (records_per_second, bytes_per_second) = (per_second(records), per_second(bytes));
+        let records_per_second = per_second(records);
+        let bytes_per_second = per_second(bytes);
         Self { what, records, bytes, seconds, records_per_second, bytes_per_second, latency }
     }
 

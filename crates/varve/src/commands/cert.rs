@@ -312,7 +312,8 @@ fn prepare_out_dir(
 ) -> Result<CertificateDir, Failure> {
     let out = CertificateDir::create(out).map_err(|error| directory_failure(&error))?;
     out.write_ca_certificate(authority, existing(args.replace)).map_err(|error| directory_failure(&error))?;
-    let (from, to) = (dir.file(GOSSIP_KEY_FILE), out.file(GOSSIP_KEY_FILE));
+    let from = dir.file(GOSSIP_KEY_FILE);
+    let to = out.file(GOSSIP_KEY_FILE);
     // An existing gossip key can be newer, because keys are rotated on the servers.
     if args.server.is_some() && from.exists() && to.symlink_metadata().is_err() {
         let copied = GossipKeyRing::read_file(&from).and_then(|keys| keys.write_file(&to));

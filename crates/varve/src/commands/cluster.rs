@@ -603,12 +603,14 @@ async fn print_leader(connection: &Connection, leader: NodeId, group: &str, verb
 /// Lets each partition without a leader continue with its newest replica.
 async fn recover_all(connection: &Connection, recreate: bool, verbosity: Verbosity) -> Result<(), Failure> {
     let leaderless = health::leaderless_partitions(connection).await?;
-    let (servers, count) = (connection.servers().await?, leaderless.len());
+    let servers = connection.servers().await?;
+    let count = leaderless.len();
     let recoveries = stream::iter(leaderless).map(|(topic, partition)| async move {
         let recovered = connection.client.recover_partition(&topic, partition, None, recreate).await;
         (format!("{topic}/{partition}"), recovered)
     });
-    let (mut recoveries, mut failed) = (recoveries.buffer_unordered(RECOVERIES_AT_ONCE), 0);
+    let mut recoveries = recoveries.buffer_unordered(RECOVERIES_AT_ONCE);
+    let mut failed = 0;
     while let Some((group, recovered)) = recoveries.next().await {
         match recovered {
             Ok(leader) => verbosity.status(&format!("{} now leads {group}", label_of_id(&servers, leader))),
@@ -649,7 +651,8 @@ async fn recover(args: RecoverArgs, verbosity: Verbosity) -> Result<(), Failure>
 async fn decommission(args: DecommissionArgs, verbosity: Verbosity) -> Result<(), Failure> {
     let connection = Connection::open(&args.connect).await?;
     let server = args.node.find(&connection).await?;
-    let (id, label) = (NodeId::new(server.id), server_label(&server));
+    let id = NodeId::new(server.id);
+    let label = server_label(&server);
     let action = if args.cancel { "cancel the decommission of" } else { "decommission" };
     let response = connection.client.decommission(id, args.cancel).await;
     let response = response.map_err(|error| connection.failure(format!("{action} {label}"), &error))?;
@@ -692,7 +695,8 @@ async fn wait_until_removed(
         }
         server = current;
         if Instant::now() + DECOMMISSION_POLL_INTERVAL >= deadline {
-            let (timeout, left) = (human_duration(timeout), replicas_left(&server));
+            let timeout = human_duration(timeout);
+            let left = replicas_left(&server);
             let message = format!("{label} is still in the cluster after {timeout}: {left}");
             return Err(Failure::new(Exit::Timeout, message)
                 .hint("the decommission continues; `varve cluster health` shows problems"));
@@ -717,7 +721,8 @@ fn replicas_left(server: &Server) -> String {
 async fn maintenance(args: MaintenanceArgs, verbosity: Verbosity) -> Result<(), Failure> {
     let connection = Connection::open(&args.connect).await?;
     let server = args.node.find(&connection).await?;
-    let (label, time) = (server_label(&server), args.time.unwrap_or_default());
+    let label = server_label(&server);
+    let time = args.time.unwrap_or_default();
     let action = if args.cancel { "end" } else { "begin" };
     let changed = connection.client.maintain(NodeId::new(server.id), time).await;
     changed.map_err(|error| connection.failure(format!("{action} the maintenance of {label}"), &error))?;

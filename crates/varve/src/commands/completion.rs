@@ -66,7 +66,8 @@ pub(crate) struct CompletionArgs {
 
 /// Prints the script.
 pub(crate) fn run(args: &CompletionArgs) -> Result<(), Failure> {
-    let (shells, name) = (Shells::builtins(), args.shell.to_string());
+    let shells = Shells::builtins();
+    let name = args.shell.to_string();
     let unsupported = || Failure::usage(format!("there is no completion for {name}"));
     let shell = shells.completer(&name).ok_or_else(unsupported)?;
     let mut script = Vec::new();

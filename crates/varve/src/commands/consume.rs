@@ -223,7 +223,8 @@ impl ConsumeRun<'_> {
 
     /// A consumer of one partition, or of all partitions.
     fn consumer(&self, partition: Option<u32>) -> ConsumerBuilder {
-        let (args, started_ms) = (self.args, self.started_ms);
+        let args = self.args;
+        let started_ms = self.started_ms;
         let builder = self.connection.client.consumer(args.topic.as_str());
         let mut builder = builder.from(read_from(args.from, started_ms)).clamp(args.clamp);
         if let Some(partition) = partition {

@@ -100,7 +100,8 @@ struct ContextRow<'a> {
 
 impl<'a> ContextRow<'a> {
     fn new(contexts: &Contexts, (name, context): (&'a ContextName, &'a Context)) -> Self {
-        let (server, tls) = (context.server.as_str(), context.tls.as_ref());
+        let server = context.server.as_str();
+        let tls = context.tls.as_ref();
         Self { name, server, selected: contexts.is_selected(name), tls }
     }
 }

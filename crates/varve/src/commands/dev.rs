@@ -229,7 +229,8 @@ impl DevCluster {
 
     fn report_exit(&mut self, exited: &ExitedNode) {
         self.processes.retain(|process| process.index != exited.index);
-        let (node, verbosity) = (&self.nodes[exited.index], self.verbosity);
+        let node = &self.nodes[exited.index];
+        let verbosity = self.verbosity;
         let running = format!("{} of {} nodes are running", self.processes.len(), self.nodes.len());
         let command = shell_command(&node.arguments(&self.nodes, false, &self.settings));
         if exited.was_removed {

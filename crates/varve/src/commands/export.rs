@@ -176,7 +176,8 @@ impl<'a> Directory<'a> {
         let (stored, missing): (Vec<_>, Vec<_>) = selected.partition(|(_, id)| self.replicas.contains(*id));
         if !missing.is_empty() {
             let numbers: Vec<String> = missing.iter().map(|(partition, _)| partition.to_string()).collect();
-            let (path, numbers) = (self.path.display(), numbers.join(", "));
+            let path = self.path.display();
+            let numbers = numbers.join(", ");
             let message = format!("{path} has no replica of these partitions of topic {name}: {numbers}");
             let hint = "export them from the data directory of another server";
             if stored.is_empty() {
@@ -225,7 +226,8 @@ impl<'a> Directory<'a> {
                  {high_watermark} on were committed"
             ));
         }
-        let (mut expected, mut written) = (log_start_offset, Ok(()));
+        let mut expected = log_start_offset;
+        let mut written = Ok(());
         let mut write = |entry: Entry| {
             if entry.kind != EntryKind::Batch || entry.next_offset() <= expected {
                 return ControlFlow::Continue(());
@@ -237,12 +239,14 @@ impl<'a> Directory<'a> {
             }
             let wanted = entry.base_offset.max(expected)..entry.next_offset();
             expected = wanted.end;
-            let (topic, append_time) = (topic.clone(), entry.append_time);
+            let topic = topic.clone();
+            let append_time = entry.append_time;
             let batch = ConsumedBatch { topic, partition, append_time, batch, wanted };
             match renderer.batch(out, &batch) {
                 Ok(Ok(())) => ControlFlow::Continue(()),
                 Ok(Err(_)) => {
-                    let (first, last) = (batch.wanted.start, batch.batch.last_offset());
+                    let first = batch.wanted.start;
+                    let last = batch.batch.last_offset();
                     report(&format!("not all records at offsets {first} to {last} can be decoded"));
                     ControlFlow::Continue(())
                 }

@@ -219,7 +219,8 @@ async fn delete_offsets(
 
 async fn reset(args: ResetArgs, verbosity: Verbosity) -> Result<(), Failure> {
     let connection = Connection::open(&args.connect).await?;
-    let (client, to) = (&connection.client, read_from(args.to, now_ms()));
+    let client = &connection.client;
+    let to = read_from(args.to, now_ms());
     let planned = client.plan_group_reset(&args.group, &args.topic, args.partition, to).await;
     let changes = match planned {
         Ok(changes) => changes,
@@ -325,7 +326,8 @@ struct ResetRow<'a> {
 
 impl<'a> ResetRow<'a> {
     fn new(topic: &'a str, change: &OffsetChange) -> Self {
-        let (current_offset, new_offset) = (change.current.map(Offset::get), change.new.get());
+        let current_offset = change.current.map(Offset::get);
+        let new_offset = change.new.get();
         Self { topic, partition: change.partition, current_offset, new_offset }
     }
 

@@ -402,7 +402,8 @@ mod tests {
     #[test]
     fn server_with_a_copied_data_directory_is_not_started_again() {
         let config = ServerConfig::load(&ServerFlags::of(&[("data-dir", "d")]), []).expect("valid");
-        let (cluster_id, name) = ("b".repeat(32), "node-1".to_owned());
+        let cluster_id = "b".repeat(32);
+        let name = "node-1".to_owned();
         let identity = NodeIdentity { cluster_id, node_id: NodeId::new(1), name };
         let addr = "10.0.0.1:8400".to_owned();
         let found_later = FatalError::IdentityInUse { identity: identity.clone(), addr: addr.clone() };

@@ -325,7 +325,8 @@ async fn trim(args: TrimArgs, verbosity: Verbosity) -> Result<(), Failure> {
         };
         confirm(&format!("{records} of topic {topic} {place}"), topic)?;
     }
-    let (client, before) = (&connection.client, args.before);
+    let client = &connection.client;
+    let before = args.before;
     let trims = stream::iter(partitions).map(|partition| async move {
         (partition, trim_partition(client, topic, partition, before, started_ms).await)
     });
@@ -494,7 +495,8 @@ impl TopicSettingArgs {
 async fn wait_for_leaders(client: &Client, created: Topic, verbosity: Verbosity) -> usize {
     let count_led =
         |topic: &Topic| topic.partitions.iter().filter(|partition| partition.leader.is_some()).count();
-    let (name, partitions) = (created.name.clone(), created.partitions.len());
+    let name = created.name.clone();
+    let partitions = created.partitions.len();
     let mut led = count_led(&created);
     if led == partitions {
         return led;

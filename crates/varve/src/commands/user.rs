@@ -263,7 +263,8 @@ mod tests {
 
     #[test]
     fn generated_passwords_differ() {
-        let (one, another) = (generate_password(), generate_password());
+        let one = generate_password();
+        let another = generate_password();
         assert_eq!(one.len(), 32);
         assert!(one != another && one.bytes().all(|byte| byte.is_ascii_graphic()));
     }

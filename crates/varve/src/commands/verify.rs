@@ -63,7 +63,8 @@ struct ReportJson {
 pub(crate) fn run(args: &VerifyArgs, verbosity: Verbosity) -> Result<(), Failure> {
     let spinner = verbosity.progress_bar(None, "{spinner} checking {msg} ({elapsed})");
     spinner.set_message(args.dir.display().to_string());
-    let (mut checked, mut findings) = (Vec::new(), Vec::new());
+    let mut checked = Vec::new();
+    let mut findings = Vec::new();
     let outcome = check(&args.dir, &mut checked, &mut |finding| findings.push(finding_json(finding)));
     spinner.finish_and_clear();
     if checked.is_empty() {
@@ -73,7 +74,8 @@ pub(crate) fn run(args: &VerifyArgs, verbosity: Verbosity) -> Result<(), Failure
         checked.iter().for_each(|(dir, summary)| print_summary(dir, summary));
     }
     let summary = SummaryJson::total(checked.iter().map(|(_, summary)| summary));
-    let (partitions, damaged) = (summary.partitions, summary.damaged);
+    let partitions = summary.partitions;
+    let damaged = summary.damaged;
     write(args.output, ReportJson { findings, summary })?;
     outcome?;
     let dir = args.dir.display();

@@ -14,7 +14,8 @@ g, alice, writers
 
 #[test]
 fn files_of_distributed_services_with_go_work_unchanged() {
-    let (model, policy) = (format!("{BOOK}/model.conf"), format!("{BOOK}/policy.csv"));
+    let model = format!("{BOOK}/model.conf");
+    let policy = format!("{BOOK}/policy.csv");
     let files = ["--policy-file", &policy, "--model-file", &model];
     let check = |args: &[&str]| run(&mut varve(&[&["acl", "check"], args, &files].concat()));
     let allowed = check(&["root", "default", "produce"]).ok();
@@ -44,7 +45,8 @@ fn decisions_name_the_deciding_rule() {
 
 #[test]
 fn the_cluster_is_asked_about_its_policy() {
-    let (pki, dir) = (Pki::new(), tempfile::tempdir().unwrap());
+    let pki = Pki::new();
+    let dir = tempfile::tempdir().unwrap();
     pki.issue_client("alice", NEW);
     pki.allow("p, root, *, *\np, alice, logs-*, produce\n");
     let server = Server::start_secured(dir.path(), &pki);

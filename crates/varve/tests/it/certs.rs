@@ -87,7 +87,8 @@ fn revocations_at_the_same_time_are_not_lost() {
     }
     std::thread::scope(|scope| {
         for name in &names {
-            let (certs, file) = (&certs, format!("{certs}/{name}.pem"));
+            let file = format!("{certs}/{name}.pem");
+            let certs = &certs;
             scope.spawn(move || run(&mut varve(&["cert", "revoke", "--dir", certs, &file])).ok());
         }
     });
@@ -100,7 +101,8 @@ fn existing_files_are_only_replaced_on_request() {
     let dir = tempfile::tempdir().unwrap();
     let certs = authority(dir.path());
     let read = |name: &str| std::fs::read_to_string(format!("{certs}/{name}")).unwrap();
-    let (ca, gossip) = (read("ca.pem"), read("gossip.key"));
+    let ca = read("ca.pem");
+    let gossip = read("gossip.key");
     let again = run(&mut varve(&["cert", "init", "--dir", &certs])).fails(6, "ca.pem already exists");
     assert!(again.stderr.contains("hint: add --replace"), "{}", again.stderr);
     assert_eq!(read("ca.pem"), ca);
@@ -152,7 +154,8 @@ fn out_writes_all_files_of_a_server_or_client() {
         assert_eq!(read(name), std::fs::read_to_string(format!("{certs}/{name}")).unwrap());
     }
     assert_eq!((mode(Path::new(out)), mode(Path::new(&format!("{out}/gossip.key")))), (0o700, 0o600));
-    let (node, alice) = (read("node-1.pem"), read("alice.pem"));
+    let node = read("node-1.pem");
+    let alice = read("alice.pem");
     let again = run(&mut varve(&server)).ok();
     assert!(
         again.stderr.contains("kept existing certificate node-1: node node-1 of cluster varve, valid until "),

@@ -30,7 +30,8 @@ impl Dev {
         let mut command = varve(&["dev", "--port", "0"]);
         command.args(args).env("XDG_CONFIG_HOME", &config).env("TMPDIR", home);
         let mut process = Process::spawn(command.stdout(Stdio::piped()).stderr(Stdio::piped()));
-        let (stdout, stderr) = (process.stdout(), process.stderr());
+        let stdout = process.stdout();
+        let stderr = process.stderr();
         let mut dev =
             Self { process, stderr, nodes: Vec::new(), address: String::new(), config, lines: Vec::new() };
         let deadline = Instant::now() + DEADLINE;
@@ -503,7 +504,8 @@ fn cluster_init_creates_a_cluster_from_waiting_servers() {
     run(&mut varve(&["gossip", "keygen", key.to_str().unwrap()])).ok();
     let host = unused_loopback();
     let addrs = || -> Vec<String> { (0..3).map(|_| format!("{host}:{}", free_port(host))).collect() };
-    let (gossip, rpc) = (addrs(), addrs());
+    let gossip = addrs();
+    let rpc = addrs();
     let join = gossip.join(",");
     // Servers without a cluster are not ready, so the test does not wait for them.
     let _servers: Vec<Process> = (0..3)

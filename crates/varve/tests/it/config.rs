@@ -42,7 +42,8 @@ fn invalid_settings_are_reported() {
 
 #[test]
 fn a_configuration_is_checked_without_a_start() {
-    let (pki, dir) = (Pki::new(), tempfile::tempdir().unwrap());
+    let pki = Pki::new();
+    let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data");
     let check = |args: &[&str]| {
         let mut command = varve(&["server", "--check", "--bootstrap", "--data-dir"]);

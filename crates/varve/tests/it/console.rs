@@ -30,7 +30,8 @@ impl Console {
     fn get(&self, path: &str) -> String {
         let mut connection = TcpStream::connect(&self.address).unwrap();
         connection.set_read_timeout(Some(DEADLINE)).unwrap();
-        let (host, cookie) = (&self.address, &self.cookie);
+        let host = &self.address;
+        let cookie = &self.cookie;
         let request =
             format!("GET {path} HTTP/1.1\r\nhost: {host}\r\ncookie: {cookie}\r\nconnection: close\r\n\r\n");
         connection.write_all(request.as_bytes()).unwrap();

@@ -118,7 +118,8 @@ fn errors_about_consumer_groups_say_what_to_do() {
 
 #[test]
 fn errors_about_permissions_say_what_to_do() {
-    let (pki, dir) = (Pki::new(), tempfile::tempdir().unwrap());
+    let pki = Pki::new();
+    let dir = tempfile::tempdir().unwrap();
     let server = Server::start_secured(dir.path(), &pki);
     server.run(&["topic", "create", "events"]).ok();
     pki.issue_client("nobody", NEW);

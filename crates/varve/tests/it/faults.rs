@@ -42,7 +42,8 @@ const KILL_AFTER_RECORDS: u64 = 10_000;
 fn produce_survives_leader_kills() {
     let mut fleet = Fleet::with_topic(TOPIC);
     fleet.create_topic("big");
-    let (file, text) = (fleet.path("big.log"), big_log());
+    let file = fleet.path("big.log");
+    let text = big_log();
     std::fs::write(&file, &text).unwrap();
     let load = Load::start(&fleet, TOPIC);
     load.wait_for_appends(PHASE_APPENDS);

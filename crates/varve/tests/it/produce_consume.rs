@@ -103,7 +103,8 @@ fn follow_continues_with_recreated_topics_and_new_partitions() {
     server.produce(&["events"], b"0\n1\n2\n3\n4\n");
     let mut command = server.varve(&["consume", "events", "--follow"]);
     let mut follow = Process::spawn(command.stdout(Stdio::piped()).stderr(Stdio::piped()));
-    let (lines, notes) = (follow.stdout(), follow.stderr());
+    let lines = follow.stdout();
+    let notes = follow.stderr();
     let next = |from: &Receiver<Vec<u8>>| {
         String::from_utf8(from.recv_timeout(DEADLINE).expect("another line")).unwrap()
     };
@@ -233,7 +234,9 @@ fn several_files_are_read_in_order() {
     let dir = tempfile::tempdir().unwrap();
     let server = Server::start(&dir.path().join("v"));
     let file = |name: &str, text: &str| write_file(dir.path(), name, text);
-    let (a, b, empty) = (file("a", "one\ntwo"), file("b", "three\n"), file("empty", ""));
+    let a = file("a", "one\ntwo");
+    let b = file("b", "three\n");
+    let empty = file("empty", "");
     // The key delimiter only applies to lines.
     server.run(&["produce", "raw", "--format", "raw", "--key-delimiter", "n", &a, &b]).ok();
     let raw = server.run(&["consume", "raw", "--delimiter", "|"]).ok();
@@ -259,7 +262,8 @@ fn invalid_records_are_reported_with_their_line_and_file() {
     let server = Server::start(&dir.path().join("v"));
     let file = |name: &str, text: &str| write_file(dir.path(), name, text);
     // Without a line break at the end.
-    let (a, empty) = (file("a", "{\"value\": \"1\"}\n{\"value\": \"2\"}"), file("empty", ""));
+    let a = file("a", "{\"value\": \"1\"}\n{\"value\": \"2\"}");
+    let empty = file("empty", "");
     for (text, line) in [("rubbish", 1), ("{\"value\": \"3\"}\nrubbish", 2)] {
         let b = file("b", text);
         let failed = server.run(&["produce", "events", "--format", "json", &a, &empty, &b]);
@@ -334,7 +338,8 @@ fn partitions_keep_their_order() {
     let mut last = [None; 10];
     for line in read.text().lines() {
         let (key, value) = line.split_once('\t').unwrap();
-        let (key, value): (usize, u32) = (key.parse().unwrap(), value.parse().unwrap());
+        let key: usize = key.parse().unwrap();
+        let value: u32 = value.parse().unwrap();
         assert!(last[key] < Some(value), "key {key}: {value} came after {:?}", last[key]);
         last[key] = Some(value);
     }

@@ -140,7 +140,8 @@ impl Process {
                 panic!("the process does not exit");
             }
         };
-        let (stdout, stderr) = (take(stdout), take(stderr));
+        let stdout = take(stdout);
+        let stderr = take(stderr);
         let code = self.wait().code();
         Finished { code, stdout, stderr: String::from_utf8(stderr).unwrap() }
     }

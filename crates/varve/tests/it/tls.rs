@@ -18,7 +18,8 @@ fn varve_as(pki: &Pki, name: &str, server: &Server, args: &[&str]) -> Command {
 
 #[test]
 fn a_server_with_tls_enforces_its_policy() {
-    let (pki, dir) = (Pki::new(), tempfile::tempdir().unwrap());
+    let pki = Pki::new();
+    let dir = tempfile::tempdir().unwrap();
     pki.issue_client("nobody", NEW);
     let server = Server::start_secured(dir.path(), &pki);
     server.run(&["health"]).ok();
@@ -41,7 +42,9 @@ fn a_server_with_tls_enforces_its_policy() {
 
 #[test]
 fn tls_errors_are_explained_and_exit_with_4() {
-    let (pki, other, dir) = (Pki::new(), Pki::named("another CA"), tempfile::tempdir().unwrap());
+    let pki = Pki::new();
+    let other = Pki::named("another CA");
+    let dir = tempfile::tempdir().unwrap();
     let server = Server::start_secured(dir.path(), &pki);
     let topics =
         |pki: &Pki, name| run(varve_as(pki, name, &server, &["topic", "list"]).args(["--timeout", "1m"]));
@@ -70,7 +73,8 @@ fn tls_errors_are_explained_and_exit_with_4() {
 
 #[test]
 fn a_server_certificate_must_have_the_requested_name() {
-    let (pki, dir) = (Pki::new(), tempfile::tempdir().unwrap());
+    let pki = Pki::new();
+    let dir = tempfile::tempdir().unwrap();
     pki.issue_server(&["varve.example"], NEW);
     let server = Server::start_secured(dir.path(), &pki);
     let mismatch = server.run(&["topic", "list"]).fails(4, "varve.example");
@@ -81,7 +85,8 @@ fn a_server_certificate_must_have_the_requested_name() {
 
 #[test]
 fn an_expired_server_certificate_is_refused_until_it_is_renewed() {
-    let (pki, dir) = (Pki::new(), tempfile::tempdir().unwrap());
+    let pki = Pki::new();
+    let dir = tempfile::tempdir().unwrap();
     pki.issue_server(&["127.0.0.1"], EXPIRED);
     let server = Server::start_secured(dir.path(), &pki);
     server.run(&["topic", "list"]).fails(4, "it has expired");
@@ -92,7 +97,9 @@ fn an_expired_server_certificate_is_refused_until_it_is_renewed() {
 
 #[test]
 fn a_context_saves_certificates_from_variables() {
-    let (pki, dir, home) = (Pki::new(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let pki = Pki::new();
+    let dir = tempfile::tempdir().unwrap();
+    let home = tempfile::tempdir().unwrap();
     let server = Server::start_secured(dir.path(), &pki);
     let mut create = varve(&["context", "create", "mine", "--use", "--server", &server.address]);
     run(create.envs(pki.variables("root")).env("XDG_CONFIG_HOME", home.path())).ok();
@@ -101,7 +108,9 @@ fn a_context_saves_certificates_from_variables() {
 
 #[test]
 fn a_context_with_certificates_works_from_any_directory() {
-    let (pki, dir, home) = (Pki::new(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let pki = Pki::new();
+    let dir = tempfile::tempdir().unwrap();
+    let home = tempfile::tempdir().unwrap();
     let server = Server::start_secured(dir.path(), &pki);
     let at = |directory: &std::path::Path, args: &[&str]| {
         let mut command = varve(args);
@@ -160,7 +169,8 @@ fn a_context_with_certificates_works_from_any_directory() {
 
 #[test]
 fn a_server_with_invalid_tls_files_does_not_start() {
-    let (pki, dir) = (Pki::new(), tempfile::tempdir().unwrap());
+    let pki = Pki::new();
+    let dir = tempfile::tempdir().unwrap();
     let start = |flag: &str, value: &str| {
         let mut flags = pki.server_flags();
         let at = flags.iter().position(|other| other == flag).unwrap();
@@ -194,7 +204,8 @@ fn silent_connections_do_not_block_other_clients() {
         return;
     }
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).unwrap();
-    let (pki, dir) = (Pki::new(), tempfile::tempdir().unwrap());
+    let pki = Pki::new();
+    let dir = tempfile::tempdir().unwrap();
     let server = Server::start_secured(dir.path(), &pki);
     server.produce(&["events"], b"before\n");
     let handles = || std::fs::read_dir(format!("/proc/{}/fd", server.process.id())).unwrap().count();

@@ -130,7 +130,8 @@ fn damaged_partitions_do_not_keep_the_others_from_being_trimmed() {
 
 #[test]
 fn a_denied_trim_of_several_partitions_is_one_error() {
-    let (pki, dir) = (Pki::new(), tempfile::tempdir().unwrap());
+    let pki = Pki::new();
+    let dir = tempfile::tempdir().unwrap();
     pki.issue_client("alice", NEW);
     pki.allow("p, root, *, *\np, alice, events, consume\n");
     let server = Server::start_secured(dir.path(), &pki);

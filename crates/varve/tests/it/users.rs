@@ -7,7 +7,8 @@ use crate::support::{Process, Server, run, run_with_input, varve, wait_until};
 
 #[test]
 fn users_are_created_listed_and_deleted() {
-    let (pki, dir) = (Pki::new(), tempfile::tempdir().unwrap());
+    let pki = Pki::new();
+    let dir = tempfile::tempdir().unwrap();
     let server = Server::start_secured(dir.path(), &pki);
     let file = dir.path().join("password");
     std::fs::write(&file, "correct horse\n").unwrap();
@@ -37,7 +38,8 @@ fn users_are_created_listed_and_deleted() {
 
 #[test]
 fn invalid_users_are_refused() {
-    let (pki, dir) = (Pki::new(), tempfile::tempdir().unwrap());
+    let pki = Pki::new();
+    let dir = tempfile::tempdir().unwrap();
     let server = Server::start_secured(dir.path(), &pki);
     server.run(&["user", "create", "varve://x", "--generate"]).fails(2, "it looks like a URI");
     let umlaut =
@@ -62,7 +64,8 @@ fn an_interrupted_password_prompt_restores_the_terminal() {
         eprintln!("skipped: `script` is not installed");
         return;
     }
-    let (pki, dir) = (Pki::new(), tempfile::tempdir().unwrap());
+    let pki = Pki::new();
+    let dir = tempfile::tempdir().unwrap();
     let server = Server::start_secured(dir.path(), &pki);
     // `script` runs the commands on a terminal, and writes what the terminal shows to a file.
     let screen = dir.path().join("screen");

@@ -39,7 +39,8 @@ impl ClusterService for Node {
         _: Request<v1::WatchServersRequest>,
     ) -> Result<Response<Self::WatchServersStream>, Status> {
         self.shared.count("watch_servers");
-        let (shared, id) = (self.shared.clone(), self.id);
+        let shared = self.shared.clone();
+        let id = self.id;
         let mut changes = self.shared.servers.subscribe();
         changes.mark_changed();
         let answers = futures::stream::unfold((shared, changes), move |(shared, mut changes)| async move {

@@ -115,7 +115,8 @@ impl Node {
             Ok(next) => next,
             Err(error) => return drop(answers.send(Err(to_status(error))).await),
         };
-        let (mut sent, id) = (0, self.shared.state().topic_id());
+        let mut sent = 0;
+        let id = self.shared.state().topic_id();
         let is_same = || {
             let state = self.shared.state();
             !state.is_deleted && state.topic_id() == id

@@ -422,7 +422,8 @@ impl Disk for FaultyDisk {
             }
         };
         let shared = Arc::clone(&self.shared);
-        let (generation, writable) = (self.generation, mode != OpenMode::Read);
+        let generation = self.generation;
+        let writable = mode != OpenMode::Read;
         Ok(Arc::new(Handle { shared, generation, path: path.to_owned(), inode, writable }))
     }
 

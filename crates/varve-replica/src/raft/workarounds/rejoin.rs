@@ -87,7 +87,8 @@ pub(crate) async fn finish_rejoin(group: Weak<RaftGroup>, storage: Storage) {
         let Some(group) = running(&group) else { return };
         let mut pause = RETRY_PAUSE;
         if group.has_caught_up().await {
-            let (storage, log) = (storage.clone(), group.log().clone());
+            let storage = storage.clone();
+            let log = group.log().clone();
             match group.blocking.run(move || storage.mark_caught_up(&log)).await {
                 Ok(()) => {
                     group.rejoin.finish();

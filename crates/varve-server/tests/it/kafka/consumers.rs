@@ -67,7 +67,8 @@ async fn until_sent_to(
     number: usize,
     client: &mut KafkaClient,
 ) -> FetchablePartitionResponse {
-    let (rack, id) = (TestCluster::name(number), cluster.member(number).id());
+    let rack = TestCluster::name(number);
+    let id = cluster.member(number).id();
     until(async || {
         let partition = read_in_rack(client, &rack, 0).await;
         (u64::try_from(partition.preferred_read_replica) == Ok(id), partition)
@@ -88,7 +89,8 @@ async fn waiting_consumers(node: &TestNode, count: usize, offset: i64) -> Vec<Ka
     let mut waiting = Vec::new();
     for _ in 0..count {
         let mut client = KafkaClient::connect(node.node.rpc_addr()).await;
-        let (min_bytes, max_bytes) = (i32::MAX, i32::MAX);
+        let min_bytes = i32::MAX;
+        let max_bytes = i32::MAX;
         client.send(BY_NAME, &FetchRequest { min_bytes, max_bytes, ..fetch(offset, i32::MAX) }).await;
         waiting.push(client);
     }
@@ -148,7 +150,8 @@ async fn fetch_returns_each_partition_in_turn_and_counts_only_what_it_returns() 
     let large = "b".repeat(1000);
     create_partitions(&mut client, &["a", large.as_str(), "c"]).await;
     let small = i32::try_from(batch(&["a"]).build().unwrap().size_bytes()).unwrap();
-    let (mut missing, mut count) = (BTreeSet::from(["a".to_owned(), large, "c".to_owned()]), 0);
+    let mut missing = BTreeSet::from(["a".to_owned(), large, "c".to_owned()]);
+    let mut count = 0;
     until(async || {
         // Either the small batches have room, or the large one.
         for value in read_partitions(&mut client, 3, 3 * small).await {
@@ -158,7 +161,8 @@ async fn fetch_returns_each_partition_in_turn_and_counts_only_what_it_returns() 
         (missing.is_empty(), missing.len())
     })
     .await;
-    let (metrics, expected) = (read_metrics(), format!("varve_consume_records_total {count}"));
+    let metrics = read_metrics();
+    let expected = format!("varve_consume_records_total {count}");
     assert!(metrics.lines().any(|line| line == expected), "{expected} is not in: {metrics}");
 }
 
@@ -343,7 +347,8 @@ async fn unread_answers_with_large_batches_take_limited_memory() {
     let mut waiting = waiting_consumers(&node, 3, 0).await;
     if cfg!(target_os = "linux") {
         let mut other = KafkaClient::connect_as_other(node.node.rpc_addr()).await;
-        let (large, small) = (read(&mut other, 0).await, read(&mut other, 7).await);
+        let large = read(&mut other, 0).await;
+        let small = read(&mut other, 7).await;
         assert_eq!((values(&large).len(), values(&small).len()), (7, 3), "another client has its own memory");
     }
     drop(unread);

@@ -435,7 +435,8 @@ async fn long_topic_name_does_not_delay_the_answer_for_many_partitions() {
 async fn groups_without_a_coordinator_are_answered_at_the_same_time() {
     let mut cluster = TestCluster::start(3).await;
     let addr = cluster.member(1).node.rpc_addr();
-    let (mut client, mut other) = (KafkaClient::connect(addr).await, KafkaClient::connect(addr).await);
+    let mut client = KafkaClient::connect(addr).await;
+    let mut other = KafkaClient::connect(addr).await;
     let mut third = KafkaClient::connect(addr).await;
     let names: Vec<String> = (0..40).map(|number| format!("group-{number}")).collect();
     let find = FindCoordinatorRequest { coordinator_keys: names.clone(), ..Default::default() };

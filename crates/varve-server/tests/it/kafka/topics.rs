@@ -63,7 +63,8 @@ async fn validated_topic_has_the_settings_of_the_created_one() {
             CreateTopicsRequest { topics: vec![topic.clone()], validate_only, ..Default::default() };
         client.ask(request).await.topics.remove(0)
     };
-    let (validated, created) = (create(true).await, create(false).await);
+    let validated = create(true).await;
+    let created = create(false).await;
     assert_eq!((validated.error_code, created.error_code), (ErrorCode::NONE, ErrorCode::NONE));
     assert!(validated.configs.as_ref().is_some_and(|configs| !configs.is_empty()));
     assert_eq!(CreatableTopicResult { topic_id: created.topic_id, ..validated }, created);
@@ -179,8 +180,10 @@ async fn isolated_server_answers_for_many_topics_before_the_client_gives_up() {
     const COUNT: usize = 40;
     let cluster = TestCluster::start(3).await;
     let addr = cluster.member(1).node.rpc_addr();
-    let (mut first, mut second) = (KafkaClient::connect(addr).await, KafkaClient::connect(addr).await);
-    let (mut third, mut fourth) = (KafkaClient::connect(addr).await, KafkaClient::connect(addr).await);
+    let mut first = KafkaClient::connect(addr).await;
+    let mut second = KafkaClient::connect(addr).await;
+    let mut third = KafkaClient::connect(addr).await;
+    let mut fourth = KafkaClient::connect(addr).await;
     let names: Vec<String> = (0..COUNT).map(|number| format!("events-{number:02}")).collect();
     let topic = |name: &String| CreatableTopic {
         name: name.clone(),
@@ -206,7 +209,8 @@ async fn isolated_server_answers_for_many_topics_before_the_client_gives_up() {
         partitions: vec![DeleteRecordsPartition { partition_index: 0, offset: -1 }],
     };
     let delete = DeleteRecordsRequest { topics: names.iter().map(topic).collect(), ..Default::default() };
-    let (name, value) = ("retention.ms".to_owned(), Some("5000".to_owned()));
+    let name = "retention.ms".to_owned();
+    let value = Some("5000".to_owned());
     let configs = vec![AlterableConfig { name: name.clone(), value: value.clone() }];
     let resource = |name: &String| AlterConfigsResource {
         resource_type: 2,
@@ -249,7 +253,8 @@ async fn leader_is_listed_although_gossip_reports_it_as_failed() {
         cluster.create(replication_factor).await;
         let leader = cluster.leader().await;
         let number = (1..=3).find(|number| *number != leader).unwrap();
-        let (id, other) = (cluster.member(leader).id(), cluster.member(number));
+        let id = cluster.member(leader).id();
+        let other = cluster.member(number);
         cluster.gossip.partition(&[TestCluster::name(leader).as_str()]);
         let watch = other.cluster.clone().watch_servers(v1::WatchServersRequest {}).await;
         let mut watch = watch.unwrap().into_inner();
@@ -282,10 +287,12 @@ async fn leader_is_listed_although_gossip_reports_it_as_failed() {
 async fn setting_is_changed_once_in_a_request() {
     let (_node, mut client) = start().await;
     create_topic(&mut client, 1, &[]).await;
-    let (name, value) = ("segment.ms".to_owned(), Some("1000".to_owned()));
+    let name = "segment.ms".to_owned();
+    let value = Some("1000".to_owned());
     let config = IncrementalAlterableConfig { name, value, ..Default::default() };
     for (count, expected) in [(1, ErrorCode::NONE), (2, ErrorCode::INVALID_REQUEST)] {
-        let (resource_type, resource_name) = (2, TOPIC.to_owned());
+        let resource_type = 2;
+        let resource_name = TOPIC.to_owned();
         let configs = vec![config.clone(); count];
         let resource = IncrementalAlterConfigsResource { resource_type, resource_name, configs };
         let request = IncrementalAlterConfigsRequest { resources: vec![resource], ..Default::default() };

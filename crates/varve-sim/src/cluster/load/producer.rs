@@ -80,7 +80,8 @@ impl Session {
             .batch_bytes(512 << entropy.below(5));
         match builder.build().await {
             Ok(producer) => {
-                let (journal, in_flight) = (journal.clone(), VecDeque::new());
+                let journal = journal.clone();
+                let in_flight = VecDeque::new();
                 Some(Self { partition, journal, producer, in_flight, last: None })
             }
             Err(error) => {

@@ -170,7 +170,8 @@ async fn affected_partitions(
     if health.partitions > listed {
         names.push(GROUPS_TOPIC.to_owned());
     }
-    let (topics, servers) = (connection.topics(names).await?, connection.servers().await?);
+    let topics = connection.topics(names).await?;
+    let servers = connection.servers().await?;
     let mut affected = Vec::new();
     for topic in topics {
         let replication = ReplicationCheck::new(&servers, topic.replication_factor);

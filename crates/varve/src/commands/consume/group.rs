@@ -17,7 +17,8 @@ impl ConsumeRun<'_> {
     /// Reads the partitions that the group assigns, until the limit of records or an interrupt. Commits the offsets of
     /// printed records. `partitions` is the number of partitions of the topic.
     pub(super) async fn read_as_member(&mut self, group: &str, partitions: usize) -> Result<(), Failure> {
-        let (topic, verbosity) = (self.args.topic.clone(), self.verbosity);
+        let topic = self.args.topic.clone();
+        let verbosity = self.verbosity;
         let builder = self.connection.client.group(group).topics([&topic]).client_id("varve consume");
         let builder = builder.from(read_from(self.args.from, self.started_ms)).on_rebalance(move |change| {
             let (verb, partitions) = match change {

@@ -95,7 +95,8 @@ impl Renderer {
         batch: &ConsumedBatch,
     ) -> Result<Result<(), ClientError>, Failure> {
         let mut written = Ok(());
-        let (topic, partition) = (batch.topic.as_str(), batch.partition);
+        let topic = batch.topic.as_str();
+        let partition = batch.partition;
         let append_time_ms = batch.append_time.get();
         let decoded = batch.for_each(|record| {
             if written.is_ok() {
@@ -138,7 +139,8 @@ impl Renderer {
     }
 
     fn fields(&self, out: &mut dyn Write, consumed: &ConsumedRecord<'_>) -> io::Result<()> {
-        let (raw, record) = (&self.raw, &consumed.record);
+        let raw = &self.raw;
+        let record = &consumed.record;
         if raw.print_partition {
             write!(out, "{}\t", consumed.partition)?;
         }

@@ -42,7 +42,8 @@ impl DevContext {
             // Otherwise a command would use the certificates of the selected context.
             None => flags.push("--no-context".into()),
         }
-        let (address, note) = (address.to_owned(), note.to_owned());
+        let address = address.to_owned();
+        let note = note.to_owned();
         Self { address, flags, note, file: None, replaced: None }
     }
 

@@ -33,7 +33,8 @@ impl KafkaConfigs {
     ) -> Result<Self, Failure> {
         let servers: Vec<String> = nodes.iter().map(DevNode::rpc_addr).collect();
         let servers = format!("bootstrap.servers={}\n", servers.join(","));
-        let (mut java, mut librdkafka) = (servers.clone(), servers);
+        let mut java = servers.clone();
+        let mut librdkafka = servers;
         if let Some(tls) = tls {
             java.push_str(&java_tls(tls)?);
             librdkafka.push_str(&librdkafka_tls(tls));

@@ -40,7 +40,8 @@ pub(super) struct DevNode {
 impl DevNode {
     /// The node with this number, from 1.
     pub(super) fn new(directory: &Path, number: usize, ports: NodePorts, gossip_key: &Path) -> Self {
-        let (directory, gossip_key) = (directory.to_owned(), gossip_key.to_owned());
+        let directory = directory.to_owned();
+        let gossip_key = gossip_key.to_owned();
         Self { name: Self::name_of(number), ports, directory, gossip_key, security: Vec::new() }
     }
 
@@ -208,7 +209,8 @@ impl NodeProcess {
         command.process_group(0).kill_on_drop(true);
         command.stdin(Stdio::piped()).stdout(log.try_clone().map_err(failure)?).stderr(log);
         let mut child = command.spawn().map_err(failure)?;
-        let (pid, stdin) = (child.id().unwrap_or_default(), child.stdin.take());
+        let pid = child.id().unwrap_or_default();
+        let stdin = child.stdin.take();
         let (kill, killed) = oneshot::channel();
         varve_env::spawn_task(async move {
             let status = wait_or_kill(&mut child, killed).await;

@@ -144,7 +144,8 @@ impl Summary<'_> {
             self.seconds,
         );
         let partitions = self.partitions.iter().filter_map(|summary| {
-            let (first, last) = (summary.first_offset?, summary.last_offset?);
+            let first = summary.first_offset?;
+            let last = summary.last_offset?;
             Some(format!("topic {} partition {}: offsets {first} to {last}", self.topic, summary.partition))
         });
         std::iter::once(total).chain(partitions).collect()

@@ -86,7 +86,8 @@ impl Input {
 impl Source {
     fn open(path: &Path) -> Result<Self, Failure> {
         if path == Path::new("-") {
-            let (name, reader) = ("standard input".to_owned(), Box::new(io::stdin()));
+            let name = "standard input".to_owned();
+            let reader = Box::new(io::stdin());
             return Ok(Self { name, reader, chunk_bytes: PIPE_CHUNK_BYTES, len: None });
         }
         let name = path.display().to_string();

@@ -180,7 +180,8 @@ impl MemberTasks {
             runtime.block_on(Client::builder().call_timeout(DEADLINE).connect(&fleet.address())).unwrap();
         let read = Arc::new(Mutex::new(BTreeSet::new()));
         for _ in 0..members {
-            let (client, read) = (client.clone(), Arc::clone(&read));
+            let client = client.clone();
+            let read = Arc::clone(&read);
             runtime.spawn(async move {
                 let mut consumer = client.group(GROUP).topics([ORDERS]).join().await.unwrap();
                 loop {

@@ -98,7 +98,9 @@ impl Network {
     fn empty() -> Self {
         // The process id shows later whether the process still runs.
         let name = format!("{PREFIX}{}-{:x}", std::process::id(), random() % 0x1000_0000);
-        let (hosts, dropped, throttled) = (Vec::new(), BTreeSet::new(), BTreeSet::new());
+        let hosts = Vec::new();
+        let dropped = BTreeSet::new();
+        let throttled = BTreeSet::new();
         let network = Self { name, hosts, dropped, throttled, faults: 0 };
         run_ip(&format!("netns add {}", network.namespace(HUB)));
         network

@@ -161,7 +161,8 @@ fn from_start() -> v1::ReadFrom {
 
 /// Memory usage of a node after it has stopped growing.
 fn stable_memory(fleet: &Fleet, name: &str) -> u64 {
-    let (mut most, mut same) = (0, 0);
+    let mut most = 0;
+    let mut same = 0;
     let deadline = Instant::now() + DEADLINE;
     while same < 20 {
         assert!(Instant::now() < deadline, "the memory of {name} does not stop growing: {} MiB", most / MIB);

@@ -154,7 +154,8 @@ fn a_flapping_network_loses_nothing() {
         let mut fleet = Fleet::on_network(network, TOPIC);
         let load = Load::start(&fleet, TOPIC);
         load.wait_for_appends(PHASE_APPENDS);
-        let (follower, leader) = (fleet.followers_of(TOPIC).remove(0), fleet.leader_of(TOPIC));
+        let follower = fleet.followers_of(TOPIC).remove(0);
+        let leader = fleet.leader_of(TOPIC);
         for name in [follower, leader] {
             fleet.network().flap(&name, FLAPS, Duration::from_millis(300), Duration::from_millis(200));
             load.wait_for_appends(PHASE_APPENDS);

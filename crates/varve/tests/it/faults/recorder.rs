@@ -87,7 +87,8 @@ impl Recorder {
         let state = self.state();
         let violations = check(&state.events, Offset::new(0), log);
         let shown: Vec<String> = violations.iter().take(VIOLATIONS_SHOWN).map(Violation::to_string).collect();
-        let (count, operations) = (violations.len(), state.operations);
+        let count = violations.len();
+        let operations = state.operations;
         assert!(violations.is_empty(), "{count} violations in {operations} operations: {shown:#?}");
     }
 
