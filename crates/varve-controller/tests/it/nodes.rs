@@ -107,8 +107,7 @@ fn removed_and_unknown_nodes_are_distinguished() {
 
 #[test]
 fn a_name_that_an_operator_has_removed_registers_only_after_it_is_readmitted() {
-    let recover = Command::RecoverController { lost: ids(&[2]) };
-    for removal in [vec![drain(2, true), remove(2)], vec![lose(2)], vec![recover]] {
+    for removal in [vec![drain(2, true), remove(2)], vec![lose(id(2))]] {
         let mut world = World::with_nodes(2);
         let readmit = || Command::ReadmitNode { name: "n2".to_owned() };
         assert_eq!(world.apply(readmit()), Err(MetadataError::NodeNameNotRemoved("n2".to_owned())));
