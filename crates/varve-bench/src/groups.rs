@@ -10,7 +10,7 @@ use futures::future::try_join_all;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
-use varve_client::{Client, ProducerRecord, api::v1};
+use varve_client::{Client, ProducerRecord, unstable::api::v1};
 
 use crate::Failure;
 use crate::report::{Report, load_average, seconds};
@@ -62,14 +62,14 @@ fn offsets(partitions: std::ops::Range<u32>, offset: u64) -> Vec<v1::GroupOffset
 
 /// Commits offsets of one group with concurrent callers. Each waits for the answer before its next commit.
 async fn measure_commits(client: &Client, divisor: u32, report: &mut Report) -> Result<(), Failure> {
-    client.set_group_offsets("commits", offsets(0..1, 0)).await?;
+    client.unstable().set_group_offsets("commits", offsets(0..1, 0)).await?;
     let started = Instant::now();
     let until = Instant::now() + COMMIT_TIME / divisor;
     let callers = (0..CALLERS).map(|_| async move {
         let mut count = 0;
         while Instant::now() < until {
             count += 1;
-            client.set_group_offsets("commits", offsets(0..1, count)).await?;
+            client.unstable().set_group_offsets("commits", offsets(0..1, count)).await?;
         }
         Ok::<_, Failure>(count)
     });
@@ -92,7 +92,7 @@ async fn measure_memory(
     let before = servers.usage()?.memory_bytes;
     let groups = GROUPS / divisor;
     let created = stream::iter(0..groups).map(|group| async move {
-        client.set_group_offsets(&format!("group-{group}"), offsets(0..OFFSETS_PER_GROUP, 1)).await
+        client.unstable().set_group_offsets(&format!("group-{group}"), offsets(0..OFFSETS_PER_GROUP, 1)).await
     });
     created.buffer_unordered(CALLERS).try_collect::<Vec<()>>().await?;
     let more = servers.usage()?.memory_bytes.saturating_sub(before);
@@ -132,7 +132,7 @@ impl Members {
 async fn wait_until_stable(client: &Client, group_name: &str, members: u32) -> Result<(), Failure> {
     let started = Instant::now();
     while started.elapsed() < TIMEOUT {
-        let groups = client.list_groups().await?;
+        let groups = client.unstable().list_groups().await?;
         let group = groups.iter().find(|group| group.name == group_name);
         if group.is_some_and(|group| group.members == members && group.state() == v1::GroupState::Stable) {
             return Ok(());
@@ -185,7 +185,7 @@ async fn measure_steady_load(
     let used = servers.usage()?;
     let elapsed = started.elapsed();
     let read = group.read.load(Ordering::Relaxed) - read_before;
-    let described = client.describe_group("steady").await?;
+    let described = client.unstable().describe_group("steady").await?;
     let lag = described.positions.iter().filter_map(|position| position.lag_time.as_ref());
     let lag_ms =
         lag.map(|lag| lag.seconds * 1_000 + i64::from(lag.nanos) / 1_000_000).max().unwrap_or_default();

@@ -9,7 +9,7 @@ use futures::future::try_join_all;
 use std::path::Path;
 use std::time::{Duration, Instant};
 use varve_client::types::{Batch, BatchBuilder, Compression, Timestamp};
-use varve_client::{Client, ClientError, Producer, ProducerRecord, api::v1};
+use varve_client::{Client, ClientError, Producer, ProducerRecord, unstable::api::v1};
 
 pub(crate) const RECORD_BYTES: usize = 1024;
 pub(crate) const CALLERS: usize = 64;
@@ -78,12 +78,12 @@ impl Measurement<'_> {
             }
             trips.extend(limits::round_trip(count).await?);
             // The first request opens the connection.
-            self.client.produce(produce_request("single", &batch(1)?)).await?;
+            self.client.unstable().produce(produce_request("single", &batch(1)?)).await?;
             let before = self.servers.usage()?.cpu;
             for _ in 0..count {
                 let request = produce_request("single", &batch(1)?);
                 let started = Instant::now();
-                self.client.produce(request).await?;
+                self.client.unstable().produce(request).await?;
                 samples.push(started.elapsed());
             }
             used += self.servers.usage()?.cpu.saturating_sub(before);
@@ -173,7 +173,7 @@ impl Measurement<'_> {
                 let batch = batch.clone();
                 tokio::spawn(async move {
                     for _ in 0..calls / BATCHES {
-                        client.produce(produce_request("batches", &batch)).await?;
+                        client.unstable().produce(produce_request("batches", &batch)).await?;
                     }
                     Ok::<(), ClientError>(())
                 })
@@ -221,11 +221,11 @@ impl Measurement<'_> {
         for _ in 0..ROUNDS {
             let count = 600 / self.divisor;
             trips.extend(limits::round_trip(count).await?);
-            self.client.consume(consume_request("single", 0)).await?;
+            self.client.unstable().consume(consume_request("single", 0)).await?;
             for offset in 0..count as u64 {
                 let request = consume_request("single", offset);
                 let started = Instant::now();
-                let read = self.client.consume(request).await?;
+                let read = self.client.unstable().consume(request).await?;
                 samples.push(started.elapsed());
                 if read.next_offset != offset + 1 {
                     return Err(format!("record {offset} was not read").into());
@@ -279,7 +279,7 @@ async fn run_callers(
             let mut samples = Vec::with_capacity(records);
             for _ in 0..records {
                 let started = Instant::now();
-                client.produce(produce_request("many", &batch)).await?;
+                client.unstable().produce(produce_request("many", &batch)).await?;
                 samples.push(started.elapsed());
             }
             Ok::<_, ClientError>(samples)

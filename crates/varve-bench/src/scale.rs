@@ -7,7 +7,7 @@ use crate::servers::{Servers, create_topic_within};
 use futures::stream::{self, StreamExt, TryStreamExt};
 use std::path::Path;
 use std::time::{Duration, Instant};
-use varve_client::{Client, ClientError, api::v1};
+use varve_client::{Client, ClientError, unstable::api::v1};
 
 /// Numbers of partitions. Each one is measured in a new cluster.
 const PARTITIONS: [u32; 3] = [10, 100, 1_000];
@@ -102,7 +102,7 @@ async fn produce_until_accepted(client: &Client, partition: u32) -> Result<(), C
             records: vec![record],
             ..Default::default()
         };
-        match client.produce(request).await {
+        match client.unstable().produce(request).await {
             Ok(_) => return Ok(()),
             Err(error) if started.elapsed() > WRITE_TIMEOUT => return Err(error),
             Err(_) => tokio::time::sleep(WRITE_RETRY_PAUSE).await,

@@ -5,7 +5,7 @@ use std::net::{TcpListener, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
-use varve_client::{Client, ProducerRecord, api::v1};
+use varve_client::{Client, ProducerRecord, unstable::api::v1};
 
 /// Time limit until the servers have formed a healthy cluster.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
@@ -143,8 +143,8 @@ impl Servers {
     ) -> Result<(), Failure> {
         let started = Instant::now();
         loop {
-            let health = client.cluster_health().await?;
-            let servers = client.servers().await?.servers;
+            let health = client.unstable().cluster_health().await?;
+            let servers = client.unstable().servers().await?.servers;
             let voting = servers.iter().filter(|server| server.alive && server.controller_voter).count();
             if health.healthy && voting == self.count() {
                 return Ok(());
@@ -244,7 +244,7 @@ pub(crate) async fn create_topic_within(
     let replication_factor = u32::try_from(servers.count())?;
     let request =
         v1::CreateTopicRequest { name: name.to_owned(), partitions, replication_factor, settings: None };
-    client.create_topic(request).await?;
+    client.unstable().create_topic(request).await?;
     let interval = if partitions > PARTITIONS_FEW_MAX { POLL_INTERVAL_MANY } else { POLL_INTERVAL };
     servers.wait_until_healthy(client, interval, time_max).await
 }

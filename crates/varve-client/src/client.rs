@@ -105,15 +105,7 @@ impl Client {
         .boxed()
     }
 
-    /// Returns the current members of the cluster.
-    ///
-    /// # Errors
-    /// `NOT_INITIALIZED` if the server does not belong to a cluster yet; otherwise as for any call.
-    pub async fn servers(&self) -> Result<v1::GetServersResponse, ClientError> {
-        Ok(self.fetch_servers(self.deadline()).await?)
-    }
-
-    async fn fetch_servers(&self, deadline: Instant) -> Result<v1::GetServersResponse, ApiError> {
+    pub(crate) async fn fetch_servers(&self, deadline: Instant) -> Result<v1::GetServersResponse, ApiError> {
         let resolver = &self.inner.resolver;
         let call = |channel, request: v1::GetServersRequest| async move {
             cluster_service(channel).get_servers(request).await

@@ -12,7 +12,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 pub use self::batch::{ConsumedBatch, ConsumedRecord};
-pub use self::builder::{ConsumerBuilder, HEARTBEAT_INTERVAL, PREFETCH_RESPONSES, ReadFrom};
+pub use self::builder::{ConsumerBuilder, HEARTBEAT_INTERVAL, PREFETCH_RESPONSES, ReadConsistency, ReadFrom};
 
 pub(crate) use self::builder::RETRY_TIMEOUT;
 pub(crate) use self::reader::{Fetched, PartitionReader, Position};

@@ -16,7 +16,8 @@
 //!   **Consumers** continue at the next offset on another server if theirs fails, drains, lags or has damaged
 //!   data.
 //!
-//! Where to start: [`Client::connect`], then [`Client::producer`] and [`Client::consumer`].
+//! Where to start: [`Client::connect`], then [`Client::producer`], [`Client::consumer`], [`Client::group`] and
+//! [`Client::admin`]. The module [`unstable`] is for Varve's own programs, and can change in any release.
 //!
 //! ```no_run
 //! # async fn quickstart() -> Result<(), varve_client::ClientError> {
@@ -35,6 +36,9 @@
 //! # Ok(())
 //! # }
 //! ```
+
+pub mod admin;
+pub mod unstable;
 
 mod address;
 mod call_channel;
@@ -59,12 +63,12 @@ pub use address::{AddressError, ClusterAddress, DEFAULT_PORT};
 pub use client::Client;
 pub use consumer::{
     ConsumedBatch, ConsumedRecord, Consumer, ConsumerBuilder, HEARTBEAT_INTERVAL, PREFETCH_RESPONSES,
-    ReadFrom,
+    ReadConsistency, ReadFrom,
 };
 pub use error::{ClientError, TlsProblem};
 pub use group::{
-    AUTO_COMMIT_INTERVAL, GroupBuilder, GroupConsumer, OffsetChange, OffsetReset, Rebalance, ResetError,
-    SESSION_TIMEOUT, TopicPartition,
+    AUTO_COMMIT_INTERVAL, GroupBuilder, GroupConsumer, OffsetReset, Rebalance, SESSION_TIMEOUT,
+    TopicPartition,
 };
 pub use options::{ATTEMPT_TIMEOUT, CALL_TIMEOUT, CONNECT_TIMEOUT, ClientBuilder};
 pub use picker::{
@@ -75,9 +79,7 @@ pub use producer::{
     Producer, ProducerBuilder, ProducerRecord,
 };
 pub use read_ahead::READ_AHEAD_BYTES_MAX;
-pub use requests::CollectedFile;
 pub use resolver::{Lookup, SystemLookup};
-pub use varve_api as api;
 pub use varve_tls::{ClientTls, ClientTlsSettings, TlsError, TlsFiles};
 pub use varve_types as types;
 pub use varve_types::partition_of_key;

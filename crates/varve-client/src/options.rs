@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use varve_env::Env;
-use varve_telemetry::Telemetry;
 use varve_tls::{ClientTls, ClientTlsSettings, TlsError, TlsFiles};
 use varve_types::ApiError;
 
@@ -135,8 +134,10 @@ impl ClientBuilder {
     }
 
     /// Enables TLS. The client presents its certificate and verifies that of the server, which must match the
-    /// address used. The files are reloaded for each new connection. Without this option connections are
-    /// plaintext.
+    /// address used. Without this option connections are plaintext.
+    ///
+    /// The certificates come from files, which are reloaded for each new connection ([`ClientTls::open`]), from memory
+    /// ([`ClientTls::from_pem`]), or from a configuration of rustls ([`ClientTls::from_config`]).
     #[must_use]
     pub fn tls(mut self, tls: ClientTls) -> Self {
         self.tls = Some(tls);
@@ -162,23 +163,6 @@ impl ClientBuilder {
     #[must_use]
     pub fn describe_only(mut self) -> Self {
         self.describe_only = true;
-        self
-    }
-
-    /// Sets the environment, which a simulation replaces. The client uses its clock, entropy and network. The
-    /// network also resolves names, unless [`ClientBuilder::lookup`] is called afterwards.
-    #[must_use]
-    pub fn env(mut self, env: Env) -> Self {
-        self.env = env;
-        self.lookup = None;
-        self
-    }
-
-    /// Enables trace spans for produced and consumed batches. Records of a sampled batch carry the header
-    /// `traceparent` (W3C Trace Context).
-    #[must_use]
-    pub fn telemetry(mut self, telemetry: Telemetry) -> Self {
-        self.env.telemetry = telemetry;
         self
     }
 

@@ -94,7 +94,7 @@ impl Producer {
         options: ProducerOptions,
     ) -> Result<Self, ClientError> {
         let identity = match options.idempotent {
-            true => Some(client.init_producer(&options.name).await?.try_into()?),
+            true => Some(client.init_producer_until(&options.name, client.deadline()).await?.try_into()?),
             false => None,
         };
         let start = (client.env().entropy.next_u64() >> 32) as u32;

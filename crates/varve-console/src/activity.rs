@@ -43,7 +43,8 @@ impl Activity {
     /// That of one server if none returns its history, for example because the user may not read it.
     pub(crate) async fn read(client: &Client, servers: &[Server], group: &str) -> Result<Self, Problem> {
         let alive: Vec<&Server> = servers.iter().filter(|server| server.alive).collect();
-        let reads: Vec<_> = alive.iter().map(|server| client.history(&server.rpc_addr, group)).collect();
+        let reads: Vec<_> =
+            alive.iter().map(|server| client.unstable().history(&server.rpc_addr, group)).collect();
         let mut histories = BTreeMap::new();
         let mut problem = None;
         for (server, history) in alive.iter().zip(join_all(reads).await) {

@@ -143,7 +143,7 @@ impl Search {
                 request.bounds.map(|bounds| v1::ReadBounds { until_offset: Some(part.next), ..bounds });
             // A follower may lack the newest records for a moment.
             request.min_applied_offset = Some(part.next);
-            let read = client.consume(request).await?;
+            let read = client.unstable().consume(request).await?;
             if read.next_offset < part.next {
                 // Large records: the answer has only the first ones of the window.
                 window = (window / 2).min(read.records.len() as u64).max(1);
@@ -169,7 +169,7 @@ impl Search {
         let window = if self.has_filter() { WINDOW_MAX } else { RECORDS_MAX as u64 };
         let mut part = PartitionRecords { partition, ..PartitionRecords::default() };
         while !part.is_end && !part.is_full(start, partitions) {
-            let read = client.consume(request(&self.topic, partition, from, window)).await?;
+            let read = client.unstable().consume(request(&self.topic, partition, from, window)).await?;
             (part.next, part.is_end) = (read.next_offset, read.next_offset >= read.high_watermark);
             part.add(self, read.records.into_iter());
             from = Start::Offset(part.next);
@@ -220,7 +220,7 @@ pub(crate) async fn read_record(
         consistency: v1::ReadConsistency::Linearizable as i32,
         ..request(topic, partition, Start::Offset(offset), 1)
     };
-    let read = client.consume(request).await?;
+    let read = client.unstable().consume(request).await?;
     Ok(read.records.into_iter().find(|record| record.offset == offset))
 }
 

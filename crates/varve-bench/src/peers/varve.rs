@@ -37,7 +37,7 @@ impl Connection for Client {
         let batch = batch(in_flight)?;
         let mut count = 0;
         loop {
-            self.produce(produce_request(TOPIC, &batch)).await?;
+            self.unstable().produce(produce_request(TOPIC, &batch)).await?;
             count += in_flight;
             if Instant::now() >= until {
                 return Ok(count);

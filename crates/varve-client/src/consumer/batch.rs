@@ -30,6 +30,7 @@ pub struct ConsumedBatch {
 /// A consumed record. Its key, value and header values share the buffer of the received message, and keep it
 /// alive.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct ConsumedRecord {
     /// The topic.
     pub topic: TopicName,

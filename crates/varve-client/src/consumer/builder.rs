@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use varve_api::limits::{CONSUME_HEARTBEAT_MS_MAX, CONSUME_HEARTBEAT_MS_MIN};
-use varve_api::v1::ReadConsistency;
+use varve_api::v1;
 use varve_types::{Offset, Timestamp, TopicId};
 
 use super::Consumer;
@@ -36,6 +36,26 @@ pub enum ReadFrom {
     Last(u64),
 }
 
+/// How current a read is.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ReadConsistency {
+    /// Committed records from any replica, which may lag.
+    #[default]
+    Committed,
+    /// Includes every record that was acknowledged before the read started. The leader serves it.
+    Linearizable,
+}
+
+impl ReadConsistency {
+    pub(crate) fn to_proto(self) -> v1::ReadConsistency {
+        match self {
+            Self::Committed => v1::ReadConsistency::Committed,
+            Self::Linearizable => v1::ReadConsistency::Linearizable,
+        }
+    }
+}
+
 /// Options of a consumer, with their defaults in parentheses. Created by [`Client::consumer`].
 #[derive(Debug, Clone)]
 pub struct ConsumerBuilder {
@@ -48,7 +68,7 @@ pub struct ConsumerBuilder {
     pub(super) until_offset: Option<Offset>,
     pub(super) until_time: Option<Timestamp>,
     pub(crate) max_records: Option<u64>,
-    pub(super) consistency: ReadConsistency,
+    pub(super) consistency: v1::ReadConsistency,
     pub(super) clamp: bool,
     pub(crate) prefetch_responses: usize,
     pub(super) retry_timeout: Duration,
@@ -69,7 +89,7 @@ impl ConsumerBuilder {
             until_offset: None,
             until_time: None,
             max_records: None,
-            consistency: ReadConsistency::Committed,
+            consistency: v1::ReadConsistency::Committed,
             clamp: false,
             prefetch_responses: PREFETCH_RESPONSES,
             retry_timeout: RETRY_TIMEOUT,
@@ -79,10 +99,12 @@ impl ConsumerBuilder {
         }
     }
 
-    /// The id of the topic that the start offset belongs to, as returned by [`Client::describe_topic`]. Store
+    /// The id of the topic that the start offset belongs to, as returned by [`Admin::describe_topic`]. Store
     /// it together with offsets that outlive the process. If the topic was deleted and created again, the
     /// consumer returns [`ClientError::TopicRecreated`] and reads the new topic from its start, instead of
     /// skipping the records before the offset.
+    ///
+    /// [`Admin::describe_topic`]: crate::admin::Admin::describe_topic
     #[must_use]
     pub fn topic_id(mut self, id: TopicId) -> Self {
         self.topic_id = Some(id);
@@ -136,7 +158,7 @@ impl ConsumerBuilder {
     /// Consistency of the start position ([`ReadConsistency::Committed`]).
     #[must_use]
     pub fn consistency(mut self, consistency: ReadConsistency) -> Self {
-        self.consistency = consistency;
+        self.consistency = consistency.to_proto();
         self
     }
 

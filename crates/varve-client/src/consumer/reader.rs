@@ -507,7 +507,7 @@ impl LagCheck {
         let partition = reader.partition;
         self.leader_tail.spawn(async move {
             // A linearizable read, so that a former leader cannot answer.
-            client.get_tail(topic.as_str(), partition, ReadConsistency::Linearizable).await
+            client.unstable().get_tail(topic.as_str(), partition, ReadConsistency::Linearizable).await
         });
         // Without an answer there is nothing to compare.
         let Some(Ok(Ok(tail))) = answer else { return None };

@@ -249,7 +249,7 @@ impl TopicReader {
             Err(error)
                 if error.reason() == Some(Reason::NoLeader) || leader_timeout.is_some() || lacks_leader() =>
             {
-                client.get_tail(topic, partition, self.options.consistency).await
+                client.get_tail_until(topic, partition, self.options.consistency, client.deadline()).await
             }
             tail => tail,
         }

@@ -36,6 +36,7 @@ type RebalanceCallback = Arc<dyn Fn(&Rebalance) + Send + Sync>;
 
 /// The offset of a group is outside of the log, and the [`GroupConsumer`] continues at the nearest one.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct OffsetReset {
     /// The partition.
     pub partition: TopicPartition,

@@ -3,16 +3,14 @@
 //! [`GroupConsumer`] reads the partitions of its member. `membership` sends heartbeats in a separate task, so that
 //! processing a record can take any time. `offsets` tracks the processed and committed offsets.
 
-mod admin;
 mod builder;
 mod consumer;
 mod membership;
 mod offsets;
-mod reset;
 
 pub use builder::{AUTO_COMMIT_INTERVAL, GroupBuilder, OffsetReset, Rebalance, SESSION_TIMEOUT};
 pub use consumer::GroupConsumer;
-pub use reset::{OffsetChange, ResetError};
+pub(crate) use offsets::{offsets_per_request, refused_offset_error};
 
 use std::fmt;
 

@@ -15,7 +15,7 @@ use crate::ClientError;
 use crate::client::group_service;
 
 /// The number of offsets that fit into one request if the metadata of each has at most this size.
-pub(super) fn offsets_per_request(metadata_bytes: usize) -> usize {
+pub(crate) fn offsets_per_request(metadata_bytes: usize) -> usize {
     // Besides the topic's name and the metadata, an offset takes less than 70 bytes. The rest is for the other fields
     // of the request.
     (GROUP_REQUEST_BYTES_MAX / (TOPIC_NAME_BYTES_MAX + 100 + metadata_bytes)).max(1)
@@ -215,7 +215,7 @@ impl OffsetTracker {
 }
 
 /// The error of an offset that the group did not accept.
-pub(super) fn refused_offset_error(refused: v1::RefusedOffset) -> ClientError {
+pub(crate) fn refused_offset_error(refused: v1::RefusedOffset) -> ClientError {
     let reason = refused.reason.parse().unwrap_or(Reason::Internal);
     ApiError::new(reason, refused.message).into()
 }

@@ -32,12 +32,12 @@ pub enum Acks {
     None,
 }
 
-impl From<Acks> for v1::Acks {
-    fn from(acks: Acks) -> Self {
-        match acks {
-            Acks::Quorum => Self::Quorum,
-            Acks::Leader => Self::Leader,
-            Acks::None => Self::None,
+impl Acks {
+    pub(crate) fn to_proto(self) -> v1::Acks {
+        match self {
+            Self::Quorum => v1::Acks::Quorum,
+            Self::Leader => v1::Acks::Leader,
+            Self::None => v1::Acks::None,
         }
     }
 }

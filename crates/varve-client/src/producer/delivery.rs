@@ -33,6 +33,7 @@ pub(crate) struct BatchAck {
 
 /// Where a record was appended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Delivered {
     /// The partition.
     pub partition: u32,

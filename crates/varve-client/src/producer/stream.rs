@@ -59,7 +59,7 @@ impl RequestTemplate {
             partition: Some(self.partition),
             encoded_batch: bytes,
             traceparent: trace.map(TraceContext::to_traceparent).unwrap_or_default(),
-            acks: v1::Acks::from(self.acks) as i32,
+            acks: self.acks.to_proto() as i32,
             ..v1::ProduceRequest::default()
         };
         v1::ProduceStreamRequest { request_id, batch: Some(batch) }

@@ -28,7 +28,7 @@ async fn connects_if_any_member_answers() {
         cluster.kill(0).await;
         let address = format!("varve://{},{}", cluster.addrs[0], cluster.addrs[1]);
         let client = with_short_timeouts().connect(&address).await.expect("one server is up");
-        assert_eq!(client.servers().await.expect("one server is up").servers.len(), 3);
+        assert_eq!(client.unstable().servers().await.expect("one server is up").servers.len(), 3);
     })
     .await;
 }
@@ -82,8 +82,8 @@ async fn a_producer_reuses_the_answer_that_its_topic_exists() {
     within(async {
         let cluster = FakeCluster::start(1, 1).await;
         let client = connect(&cluster).await;
-        assert!(!client.topic_exists("missing").await.expect("the server answers"));
-        assert!(client.topic_exists(TOPIC).await.expect("the server answers"));
+        assert!(!client.admin().topic_exists("missing").await.expect("the server answers"));
+        assert!(client.admin().topic_exists(TOPIC).await.expect("the server answers"));
         client.producer(TOPIC).build().await.expect("the topic exists");
         assert_eq!(cluster.state().calls["describe_topic"], 2);
     })
@@ -95,8 +95,12 @@ async fn a_change_is_retried_if_it_was_not_executed() {
     within(async {
         let cluster = FakeCluster::start(1, 1).await;
         cluster.state().produce_faults = vec![fail(Reason::NoLeader), fail(Reason::Overloaded)].into();
-        let topic =
-            connect(&cluster).await.create_topic(create("new")).await.expect("the third attempt succeeds");
+        let topic = connect(&cluster)
+            .await
+            .unstable()
+            .create_topic(create("new"))
+            .await
+            .expect("the third attempt succeeds");
         assert_eq!(topic.name, "new");
         assert_eq!(cluster.state().calls["create_topic"], 3);
     })
@@ -108,8 +112,12 @@ async fn a_change_is_not_retried_if_it_may_have_been_executed() {
     within(async {
         let cluster = FakeCluster::start(1, 1).await;
         cluster.state().produce_faults = vec![fail(Reason::CommitUnknown)].into();
-        let error =
-            connect(&cluster).await.create_topic(create("new")).await.expect_err("the result is unknown");
+        let error = connect(&cluster)
+            .await
+            .unstable()
+            .create_topic(create("new"))
+            .await
+            .expect_err("the result is unknown");
         assert!(error.may_have_happened());
         assert_eq!(cluster.state().calls["create_topic"], 1);
     })
@@ -124,7 +132,7 @@ async fn a_change_may_take_as_long_as_the_call() {
         let client = with_short_timeouts().connect(&cluster.address()).await.expect("the cluster is up");
         // Longer than an attempt of other calls.
         cluster.state().leader_search = Duration::from_millis(600);
-        client.create_topic(create("new")).await.expect("the server finds a leader in time");
+        client.unstable().create_topic(create("new")).await.expect("the server finds a leader in time");
         assert_eq!(cluster.state().calls["create_topic"], 1);
     })
     .await;
@@ -135,9 +143,9 @@ async fn calls_follow_a_leader_change() {
     within(async {
         let cluster = FakeCluster::start(3, 1).await;
         let client = connect(&cluster).await;
-        assert_eq!(client.trim_topic(TOPIC, 0, 0).await.expect("the leader answers"), 0);
+        assert_eq!(client.admin().trim_topic(TOPIC, 0, 0).await.expect("the leader answers"), 0);
         cluster.lead(0, Some(1));
-        assert_eq!(client.trim_topic(TOPIC, 0, 7).await.expect("the new leader answers"), 7);
+        assert_eq!(client.admin().trim_topic(TOPIC, 0, 7).await.expect("the new leader answers"), 7);
     })
     .await;
 }
@@ -150,12 +158,15 @@ async fn produce_returns_the_servers_error() {
         let request =
             v1::ProduceRequest { topic: TOPIC.into(), expected_offset: Some(7), ..Default::default() };
         cluster.state().produce_faults = vec![fail(Reason::ExpectedOffsetMismatch)].into();
-        let error = client.produce(request.clone()).await.expect_err("injected fault");
+        let error = client.unstable().produce(request.clone()).await.expect_err("injected fault");
         assert_eq!(error.reason(), Some(Reason::ExpectedOffsetMismatch));
         cluster.state().produce_faults = vec![fail(Reason::ConnectionLost)].into();
-        let error = client.produce(request.clone()).await.expect_err("injected fault");
+        let error = client.unstable().produce(request.clone()).await.expect_err("injected fault");
         assert!(error.may_have_happened());
-        assert_eq!(client.produce(request).await.expect("the call succeeds").first_offset, Some(0));
+        assert_eq!(
+            client.unstable().produce(request).await.expect("the call succeeds").first_offset,
+            Some(0)
+        );
         assert_eq!(cluster.state().calls["produce"], 3);
     })
     .await;
@@ -168,7 +179,7 @@ async fn consume_extends_the_timeout_by_its_wait() {
         let client = with_short_timeouts().connect(&cluster.address()).await.expect("the cluster is up");
         let max_wait = Some(duration_to_proto(Duration::from_millis(400)));
         let read = v1::ConsumeRequest { topic: TOPIC.into(), max_wait, ..Default::default() };
-        client.consume(read).await.expect("the read times out on the server");
+        client.unstable().consume(read).await.expect("the read times out on the server");
         assert_eq!(cluster.state().calls["consume"], 1);
     })
     .await;
@@ -184,7 +195,7 @@ async fn a_read_beyond_a_followers_log_asks_the_leader() {
         cluster.know_until(2, Some(0));
         let from = |offset| {
             let from = Some(v1::ReadFrom { start: Some(Start::Offset(offset)), clamp: false });
-            client.consume(v1::ConsumeRequest { topic: TOPIC.into(), from, ..Default::default() })
+            client.unstable().consume(v1::ConsumeRequest { topic: TOPIC.into(), from, ..Default::default() })
         };
         assert_eq!(from(1).await.expect("the leader has it").next_offset, 1);
         let error = from(2).await.expect_err("the offset is beyond the log");
@@ -203,7 +214,11 @@ async fn finds_partitions_that_were_added_a_moment_ago() {
         let delivered = deliver(&producer, ProducerRecord::new("x").partition(1)).await;
         assert_eq!(delivered.expect("the partition exists").partition, 1);
         cluster.add_partition();
-        client.get_tail(TOPIC, 2, v1::ReadConsistency::Committed).await.expect("the partition exists");
+        client
+            .unstable()
+            .get_tail(TOPIC, 2, v1::ReadConsistency::Committed)
+            .await
+            .expect("the partition exists");
         cluster.add_partition();
         let id = cluster.state().topic_id();
         let consumer = client.consumer(TOPIC).topic_id(id).partitions([3]).build().await;
@@ -221,7 +236,7 @@ async fn a_read_reports_why_it_took_too_long() {
         cluster.state().leader_search = Duration::from_secs(3);
         let client = Client::builder().call_timeout(Duration::from_secs(5));
         let client = client.connect(&cluster.address()).await.expect("the cluster is up");
-        let error = client.get_tail(TOPIC, 0, v1::ReadConsistency::Linearizable).await;
+        let error = client.unstable().get_tail(TOPIC, 0, v1::ReadConsistency::Linearizable).await;
         assert_eq!(error.expect_err("there is no leader").reason(), Some(Reason::NoLeader));
     })
     .await;
@@ -231,7 +246,7 @@ async fn a_read_reports_why_it_took_too_long() {
 async fn list_topics_reads_all_pages() {
     within(async {
         let cluster = FakeCluster::start(1, 1).await;
-        let topics = connect(&cluster).await.list_topics().await.expect("the call succeeds");
+        let topics = connect(&cluster).await.unstable().list_topics().await.expect("the call succeeds");
         let names: Vec<_> = topics.iter().map(|topic| topic.name.as_str()).collect();
         assert_eq!(names, ["topic-0", "topic-1", "topic-2"]);
     })
@@ -264,7 +279,11 @@ async fn metrics_report_why_the_server_refuses() {
             (StatusCode::MISDIRECTED_REQUEST, Reason::WrongCluster),
         ] {
             cluster.state().http_status = status;
-            let error = client.metrics(&cluster.addrs[0].to_string()).await.expect_err("the server refuses");
+            let error = client
+                .unstable()
+                .metrics(&cluster.addrs[0].to_string())
+                .await
+                .expect_err("the server refuses");
             assert_eq!(error.reason(), Some(reason), "{error}");
         }
     })

@@ -679,7 +679,8 @@ async fn a_linearizable_read_leaves_a_damaged_leader() {
         let (cluster, client) = filled_three().await;
         let data_loss = ConsumeFault::Fail(ApiError::new(Reason::DataLoss, "injected fault"));
         cluster.state().consume_faults = vec![data_loss].into();
-        let consumer = client.consumer(TOPIC).consistency(ReadConsistency::Linearizable).until_end();
+        let consumer =
+            client.consumer(TOPIC).consistency(varve_client::ReadConsistency::Linearizable).until_end();
         let consumer = consumer.build().await.expect("the topic exists");
         assert_eq!(read(consumer).await.expect("no error"), numbers(0..100));
         let readers = readers(&cluster);
@@ -838,7 +839,14 @@ async fn a_recreated_topic_is_read_from_its_start() {
 async fn an_offset_of_the_old_topic_is_not_used_for_the_new_one() {
     within(async {
         let (cluster, client) = filled(1).await;
-        let former = client.describe_topic(TOPIC).await.expect("the topic exists").id.parse().expect("an id");
+        let former = client
+            .unstable()
+            .describe_topic(TOPIC)
+            .await
+            .expect("the topic exists")
+            .id
+            .parse()
+            .expect("an id");
         cluster.create_topic_again(1);
         fill(&connect(&cluster).await, 0, 0..120).await;
         let from = client.consumer(TOPIC).from(ReadFrom::Offset(Offset::new(100))).topic_id(former);
@@ -980,7 +988,7 @@ async fn settled(client: &Client, count: impl Fn() -> usize) -> usize {
     const CALLS: usize = 200;
     let mut settled = (0, 0);
     while settled.0 == 0 || settled.1 < CALLS {
-        client.get_tail(TOPIC, 0, ReadConsistency::Committed).await.expect("the server answers");
+        client.unstable().get_tail(TOPIC, 0, ReadConsistency::Committed).await.expect("the server answers");
         settled = if count() == settled.0 { (settled.0, settled.1 + 1) } else { (count(), 0) };
     }
     settled.0

@@ -1,5 +1,6 @@
 //! Tests the client against an in-memory cluster with fault injection.
 
+mod admin;
 mod calls;
 mod chaos;
 mod cluster;

@@ -36,7 +36,7 @@ async fn reads_go_to_the_followers_in_turn() {
         let cluster = FakeCluster::start(3, 1).await;
         let client = connect(&cluster).await;
         assert_eq!(followed(&cluster, &client, 4).await, [1, 2, 1, 2]);
-        client.transfer_leadership(TOPIC, 0, Some(NodeId::new(1))).await.expect("the leader changes");
+        client.admin().transfer_leadership(TOPIC, 0, Some(NodeId::new(1))).await.expect("the leader changes");
         let mut servers = followed(&cluster, &client, 2).await;
         servers.sort_unstable();
         assert_eq!(servers, [0, 2], "the picker follows a leader change");

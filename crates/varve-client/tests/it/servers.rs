@@ -68,7 +68,7 @@ async fn the_last_server_keeps_its_address_when_a_removed_one_reports_it() {
         append(&client).await;
         // The removed server's last update says that it is no longer a member.
         cluster.forget_last();
-        let known = async || client.servers().await.expect("a server answers").servers.len();
+        let known = async || client.unstable().servers().await.expect("a server answers").servers.len();
         while known().await > 1 {}
         // It may send this more than once.
         assert_eq!(known().await, 1);

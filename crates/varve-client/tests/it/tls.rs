@@ -185,7 +185,7 @@ async fn pauses_between_attempts_while_no_server_is_trusted() {
         }
         let client = with_short_timeouts().tls(open(pki.client(&pki)));
         let client = client.connect(&trusted[0].addr.to_string()).await.expect("the servers are trusted");
-        let get_tail = || client.get_tail(TOPIC, 0, ReadConsistency::Committed);
+        let get_tail = || client.unstable().get_tail(TOPIC, 0, ReadConsistency::Committed);
         get_tail().await.expect("a replica answers");
         for (front, server) in trusted.into_iter().zip(&cluster.addrs) {
             let addr = front.addr;
@@ -211,7 +211,7 @@ async fn pauses_between_attempts_if_the_picker_insists_on_a_server_that_is_not_t
         cluster.change_server(1, |member| member.rpc_addr = follower.addr.to_string());
         let builder = with_short_timeouts().tls(open(pki.client(&pki))).read_picker(Arc::new(PickLeader));
         let client = builder.connect(&follower.addr.to_string()).await.expect("the servers are trusted");
-        let get_tail = || client.get_tail(TOPIC, 0, ReadConsistency::Committed);
+        let get_tail = || client.unstable().get_tail(TOPIC, 0, ReadConsistency::Committed);
         get_tail().await.expect("the leader answers");
         let addr = leader.addr;
         leader.stop().await;
@@ -232,12 +232,12 @@ async fn new_connections_use_reloaded_files() {
         let front = TlsFront::start(old.server(&["127.0.0.1"], NEW), cluster.addrs[0]).await;
         let client = with_short_timeouts().tls(open(old.client(&old)));
         let client = client.connect(&front.addr.to_string()).await.expect("the handshake succeeds");
-        client.servers().await.expect("the server answers");
+        client.unstable().servers().await.expect("the server answers");
         let addr = front.addr;
         front.stop().await;
         old.replace_client(&new);
         let _front = TlsFront::start_at(addr, new.server(&["127.0.0.1"], NEW), cluster.addrs[0]).await;
-        client.servers().await.expect("the handshake succeeds again");
+        client.unstable().servers().await.expect("the handshake succeeds again");
     })
     .await;
 }

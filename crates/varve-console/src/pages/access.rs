@@ -24,7 +24,7 @@ pub(crate) async fn page(console: &Console, query: &Fields) -> Result<Answer, Pr
     let subject = query.raw("subject");
     let object = query.get("object");
     let object = if object.is_empty() { "*" } else { object };
-    let (access, problem) = match client.check_access(subject, object).await {
+    let (access, problem) = match client.unstable().check_access(subject, object).await {
         Ok(access) => (access, None),
         Err(error) => (CheckAccessResponse::default(), Some(Problem::from(error))),
     };

@@ -8,7 +8,8 @@ use varve_admin::position::StartPosition;
 use varve_admin::text::{count, human_count, plural};
 use varve_admin::time::now_ms;
 use varve_api::v1::{DescribeGroupResponse, GroupMember, GroupState, GroupSummary};
-use varve_client::{OffsetChange, ReadFrom, ResetError};
+use varve_client::ReadFrom;
+use varve_client::admin::{OffsetChange, ResetError};
 use varve_types::{Offset, Timestamp};
 
 use super::{
@@ -26,14 +27,15 @@ use crate::view::{
 
 pub(crate) async fn list(console: &Console, query: &Fields) -> Result<Answer, Problem> {
     let client = console.client();
-    let groups = client.list_groups().await?;
+    let groups = client.unstable().list_groups().await?;
     let total = groups.len();
     let after = query.raw("after");
     let start = groups.partition_point(|group| group.name.as_str() <= after);
     let page: Vec<_> = groups.into_iter().skip(start).take(ROWS_MAX).collect();
     let next = page.last().filter(|_| total > start + page.len()).map(|group| group.name.clone());
     let described = stream::iter(page).map(|group| async move {
-        let described = tokio::time::timeout(DESCRIBE_TIMEOUT, client.describe_group(&group.name)).await;
+        let described =
+            tokio::time::timeout(DESCRIBE_TIMEOUT, client.unstable().describe_group(&group.name)).await;
         let lag =
             described.ok().and_then(Result::ok).and_then(|described| GroupLag::of(&described.positions));
         (group, lag)
@@ -132,8 +134,9 @@ async fn group_page(
     problem: Option<Problem>,
 ) -> Result<Answer, Problem> {
     let client = console.client();
-    let servers = client.servers().await?.servers;
-    let (group, activity) = join(client.describe_group(name), Activity::read(client, &servers, name)).await;
+    let servers = client.unstable().servers().await?.servers;
+    let (group, activity) =
+        join(client.unstable().describe_group(name), Activity::read(client, &servers, name)).await;
     let group = group?;
     let lag = GroupLag::of(&group.positions);
     let topic = group.positions.first().map(|position| position.topic.as_str());
@@ -319,7 +322,7 @@ pub(crate) async fn reset(
             new: Offset::new(new),
         });
         let changes: Vec<OffsetChange> = changes.collect();
-        match client.apply_group_reset(group, &topic, &changes).await {
+        match client.admin().apply_group_reset(group, &topic, &changes).await {
             Ok(()) => {
                 let notice = format!("The group continues at the new offsets of topic {topic}.");
                 return Ok(Answer::Changed { to: group_url(group), notice });
@@ -374,7 +377,7 @@ async fn plan(console: &Console, fields: &Fields) -> Result<Vec<OffsetChange>, P
         StartPosition::Last(records) => ReadFrom::Last(records),
         StartPosition::Time(time) => ReadFrom::Time(Timestamp::new(time.unix_ms(now_ms()))),
     };
-    let planned = console.client().plan_group_reset(fields.raw("name"), &topic, partition, to).await;
+    let planned = console.client().admin().plan_group_reset(fields.raw("name"), &topic, partition, to).await;
     planned.map_err(|error| match error {
         ResetError::Client(error) => error.into(),
         ResetError::NoOffset { start, end, .. } => {
@@ -458,7 +461,7 @@ pub(crate) async fn delete(console: &Console, form: &Fields) -> Result<Answer, P
             Problem::invalid("The group was not deleted").advice("The text that you typed is not its name.");
         return group_page(console, name, form.get("confirm"), Some(problem)).await;
     }
-    client.delete_group(name).await.map_err(Problem::of_change)?;
+    client.admin().delete_group(name).await.map_err(Problem::of_change)?;
     Ok(Answer::Changed { to: "/groups".to_owned(), notice: format!("Deleted the consumer group {name}.") })
 }
 

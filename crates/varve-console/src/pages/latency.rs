@@ -50,7 +50,7 @@ pub(crate) async fn page(
             Err(error) => problem = Some(error),
         }
     }
-    let servers = console.client().servers().await?.servers;
+    let servers = console.client().unstable().servers().await?.servers;
     let (activity, metrics_problem) = match Activity::read(console.client(), &servers, "").await {
         Ok(activity) => (activity, None),
         Err(problem) => (Activity::default(), Some(problem)),
@@ -151,7 +151,7 @@ async fn trace(
     let alive = servers.iter().filter(|server| server.alive);
     let calls: Vec<_> = alive
         .map(|server| (server.name.clone(), server.rpc_addr.clone()))
-        .map(|(name, addr)| async move { (name, client.trace(&addr, trace_id).await) })
+        .map(|(name, addr)| async move { (name, client.unstable().trace(&addr, trace_id).await) })
         .collect();
     let mut found = Vec::new();
     let mut problem = None;
@@ -204,7 +204,7 @@ fn trace_markup(trace: &[(String, Vec<TraceStage>)], query: &Fields) -> Markup {
 async fn send(console: &Console, topic: &str) -> Result<String, Problem> {
     let client = console.client();
     let name = topic_name(topic)?;
-    let described = client.describe_topic(name.as_str()).await?;
+    let described = client.unstable().describe_topic(name.as_str()).await?;
     // 16 bytes for the trace, and 8 for the span.
     let ids = random_hex::<24>().map_err(|error| Problem::invalid(error.to_string()))?;
     let (trace_id, span_id) = ids.split_at(32);
@@ -216,10 +216,10 @@ async fn send(console: &Console, topic: &str) -> Result<String, Problem> {
         traceparent: format!("00-{trace_id}-{span_id}-01"),
         ..ProduceRequest::default()
     };
-    let appended = client.produce(request).await.map_err(Problem::of_change)?;
+    let appended = client.unstable().produce(request).await.map_err(Problem::of_change)?;
     let partition = appended.partition;
     let offset = appended.first_offset.unwrap_or_default();
-    let servers = client.servers().await?.servers;
+    let servers = client.unstable().servers().await?.servers;
     let replicas = described.partitions.iter().find(|described| described.partition == partition);
     let replicas = replicas.map_or(&[][..], |described| described.replicas.as_slice());
     let alive = servers.iter().filter(|server| server.alive && replicas.contains(&server.id)).count();

@@ -16,12 +16,13 @@ const PROBLEMS_MAX: usize = 20;
 
 pub(crate) async fn page(console: &Console) -> Result<Answer, Problem> {
     let client = console.client();
-    let servers = client.servers().await.map_err(|error| {
+    let servers = client.unstable().servers().await.map_err(|error| {
         let advice = "No server of the cluster answers. Start the servers, or check the network.";
         Problem::from(error).advice(advice)
     });
     let servers = servers?.servers;
-    let (health, activity) = join(client.cluster_health(), Activity::read(client, &servers, "")).await;
+    let (health, activity) =
+        join(client.unstable().cluster_health(), Activity::read(client, &servers, "")).await;
     let health = health.map_err(Problem::from);
     let (activity, metrics_problem) = match activity {
         Ok(activity) => (activity, None),

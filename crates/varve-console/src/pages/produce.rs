@@ -23,7 +23,7 @@ pub(crate) async fn page(
             Err(problem) => Some(problem),
         },
     };
-    let topic = console.client().describe_topic(name.as_str()).await?;
+    let topic = console.client().unstable().describe_topic(name.as_str()).await?;
     let empty = Fields::default();
     let form = form.unwrap_or(&empty);
     let path = format!("/topics/{name}");
@@ -81,7 +81,7 @@ async fn append(console: &Console, name: &TopicName, form: &Fields) -> Result<(u
         records: vec![record(form)?],
         ..ProduceRequest::default()
     };
-    let appended = console.client().produce(request).await.map_err(Problem::of_change)?;
+    let appended = console.client().unstable().produce(request).await.map_err(Problem::of_change)?;
     Ok((appended.partition, appended.first_offset.unwrap_or_default()))
 }
 

@@ -63,7 +63,7 @@ struct Step {
 }
 
 pub(crate) async fn list(console: &Console, name: &TopicName, query: &Fields) -> Result<Answer, Problem> {
-    let topic = console.client().describe_topic(name.as_str()).await?;
+    let topic = console.client().unstable().describe_topic(name.as_str()).await?;
     let records = records(console, &topic, &search(name, query), query).await;
     let content = html! {
         (head(console, &topic, TopicTab::Records))

@@ -58,8 +58,8 @@ pub(crate) async fn partitions(
     query: &Fields,
 ) -> Result<Answer, Problem> {
     let client = console.client();
-    let topic = client.describe_topic(name.as_str()).await?;
-    let servers = client.servers().await?.servers;
+    let topic = client.unstable().describe_topic(name.as_str()).await?;
+    let servers = client.unstable().servers().await?.servers;
     let start: usize = query.get("start").parse().unwrap_or(0).min(topic.partitions.len());
     let path = format!("/topics/{name}/partitions");
     let page = |start: usize| url(&path, &[("start", start.to_string().as_str())]);
@@ -138,7 +138,7 @@ pub(crate) async fn settings(
     name: &TopicName,
     form: Option<&Fields>,
 ) -> Result<Answer, Problem> {
-    let topic = console.client().describe_topic(name.as_str()).await?;
+    let topic = console.client().unstable().describe_topic(name.as_str()).await?;
     let problem = match form {
         None => None,
         Some(form) => match alter(console, name, form).await {
@@ -154,7 +154,7 @@ async fn alter(console: &Console, name: &TopicName, form: &Fields) -> Result<Str
     if request == (AlterTopicRequest { name: name.to_string(), ..AlterTopicRequest::default() }) {
         return Ok("Nothing was changed.".to_owned());
     }
-    console.client().alter_topic(request).await.map_err(Problem::of_change)?;
+    console.client().unstable().alter_topic(request).await.map_err(Problem::of_change)?;
     Ok(format!("Changed the settings of topic {name}."))
 }
 
@@ -255,12 +255,12 @@ fn exact_bytes(bytes: u64) -> String {
 pub(crate) async fn delete(console: &Console, name: &TopicName, form: &Fields) -> Result<Answer, Problem> {
     let client = console.client();
     if form.get("confirm") != name.as_str() {
-        let topic = client.describe_topic(name.as_str()).await?;
+        let topic = client.unstable().describe_topic(name.as_str()).await?;
         let problem =
             Problem::invalid("The topic was not deleted").advice("The text that you typed is not its name.");
         return Ok(settings_page(console, &topic, None, form.get("confirm"), Some(problem)));
     }
-    client.delete_topic(name.as_str()).await.map_err(Problem::of_change)?;
+    client.admin().delete_topic(name.as_str()).await.map_err(Problem::of_change)?;
     Ok(Answer::Changed { to: "/topics".to_owned(), notice: format!("Deleted topic {name}.") })
 }
 

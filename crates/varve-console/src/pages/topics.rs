@@ -48,7 +48,7 @@ pub(crate) async fn list(console: &Console, query: &Fields) -> Result<Answer, Pr
     let client = console.client();
     let wanted = query.get("q");
     let after = query.get("after");
-    let topics = client.list_topics().await?;
+    let topics = client.unstable().list_topics().await?;
     let total = topics.len();
     let names: Vec<String> =
         topics.into_iter().map(|topic| topic.name).filter(|name| name.contains(wanted)).collect();
@@ -56,9 +56,9 @@ pub(crate) async fn list(console: &Console, query: &Fields) -> Result<Answer, Pr
     let page: Vec<String> = names[start..].iter().take(ROWS_MAX).cloned().collect();
     let next = page.last().filter(|_| names.len() > start + page.len()).cloned();
 
-    let servers = client.servers().await?.servers;
+    let servers = client.unstable().servers().await?.servers;
     let described = stream::iter(page).map(|name| async move {
-        let topic = tokio::time::timeout(DESCRIBE_TIMEOUT, client.describe_topic(&name)).await;
+        let topic = tokio::time::timeout(DESCRIBE_TIMEOUT, client.unstable().describe_topic(&name)).await;
         (name, topic.ok().and_then(Result::ok))
     });
     let rows = described.buffered(CALLS_AT_ONCE).collect::<Vec<(String, Option<Topic>)>>();
@@ -242,7 +242,7 @@ async fn try_create(console: &Console, form: &Fields) -> Result<Topic, Problem> 
         replication_factor: parse_number(form, "replication-factor")?.unwrap_or(0),
         settings: Some(parse_settings(form)?),
     };
-    console.client().create_topic(request).await.map_err(Problem::of_change)
+    console.client().unstable().create_topic(request).await.map_err(Problem::of_change)
 }
 
 /// The fields with settings; `value` returns the text of each.

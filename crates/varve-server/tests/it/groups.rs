@@ -31,7 +31,7 @@ pub(crate) async fn client(cluster: &TestCluster) -> Client {
 
 async fn create(client: &Client, partitions: u32) {
     let request = v1::CreateTopicRequest { name: ORDERS.to_owned(), partitions, ..Default::default() };
-    within(client.create_topic(request)).await.unwrap();
+    within(client.unstable().create_topic(request)).await.unwrap();
 }
 
 /// Starts one node with the topic [`ORDERS`].
@@ -108,7 +108,7 @@ impl Reports {
 /// Waits until the group has these members, and each owns its partitions.
 async fn until_stable_members(client: &Client, members: usize) -> v1::DescribeGroupResponse {
     let stable = until(async || {
-        let group = client.describe_group(GROUP).await;
+        let group = client.unstable().describe_group(GROUP).await;
         let is_stable = group
             .as_ref()
             .is_ok_and(|group| group.members.len() == members && group.state() == v1::GroupState::Stable);
@@ -131,7 +131,7 @@ async fn until_reading(consumer: &mut GroupConsumer) {
 /// Waits until the group has committed this many records.
 async fn until_committed(client: &Client, records: u64) {
     until(async || {
-        let group = client.describe_group(GROUP).await.unwrap_or_default();
+        let group = client.unstable().describe_group(GROUP).await.unwrap_or_default();
         let committed: u64 = group.positions.iter().filter_map(|position| position.committed_offset).sum();
         (committed == records, group.positions)
     })
@@ -255,11 +255,11 @@ async fn added_partitions_are_assigned_and_a_new_topic_of_the_same_name_starts_f
     reports.all(0..10).await;
     let partitions = Some(3);
     let request = v1::AlterTopicRequest { name: ORDERS.to_owned(), partitions, ..Default::default() };
-    within(client.alter_topic(request)).await.unwrap();
+    within(client.unstable().alter_topic(request)).await.unwrap();
     produce(&client, 3, 10..40).await;
     reports.all(10..40).await;
     until_committed(&client, 40).await;
-    within(client.delete_topic(ORDERS)).await.unwrap();
+    within(client.admin().delete_topic(ORDERS)).await.unwrap();
     create(&client, 1).await;
     produce(&client, 1, 40..50).await;
     reports.all(40..50).await;
@@ -276,7 +276,7 @@ async fn a_topic_is_created_again_while_a_record_of_the_old_one_is_processed() {
     }
     let assigned = async || until_stable_members(&client, 1).await.members[0].assigned.clone();
     let old = assigned().await;
-    within(client.delete_topic(ORDERS)).await.unwrap();
+    within(client.admin().delete_topic(ORDERS)).await.unwrap();
     create(&client, 1).await;
     produce(&client, 1, 10..20).await;
     // The group assigns the new partition although the consumer has not requested another record.
@@ -375,7 +375,7 @@ async fn offsets_of_many_partitions_fit_into_one_commit() {
             metadata: "x".repeat(OFFSET_METADATA_BYTES_MAX),
             ..v1::GroupOffset::default()
         });
-        within(client.set_group_offsets(GROUP, offsets.collect())).await.unwrap();
+        within(client.unstable().set_group_offsets(GROUP, offsets.collect())).await.unwrap();
     }
 }
 
@@ -391,8 +391,8 @@ async fn offsets_have_the_current_time_after_the_clock_was_corrected() {
     node.create_topic(ORDERS, 1).await;
     let client = within(Client::connect(&format!("varve://{}", node.node.rpc_addr()))).await.unwrap();
     let commit = async || {
-        within(client.set_group_offsets(GROUP, offset(0))).await.unwrap();
-        let group = within(client.describe_group(GROUP)).await.unwrap();
+        within(client.unstable().set_group_offsets(GROUP, offset(0))).await.unwrap();
+        let group = within(client.unstable().describe_group(GROUP)).await.unwrap();
         group.positions[0].committed_at.as_ref().unwrap().seconds
     };
     let before = commit().await;
@@ -409,7 +409,7 @@ async fn consumer_of_new_records_reads_an_added_partition_from_its_start() {
     let name = ORDERS.to_owned();
     let partitions = Some(2);
     let request = v1::AlterTopicRequest { name, partitions, ..Default::default() };
-    within(client.alter_topic(request)).await.unwrap();
+    within(client.unstable().alter_topic(request)).await.unwrap();
     // To the new partition, which the consumer does not read yet.
     produce(&client, 2, 5..6).await;
     let record = within(consumer.next()).await.unwrap();
@@ -485,9 +485,9 @@ async fn partition_without_a_leader_does_not_delay_the_others() {
     let name = ORDERS.to_owned();
     let request =
         v1::CreateTopicRequest { name, partitions: PARTITIONS, replication_factor: 1, ..Default::default() };
-    within(client.create_topic(request)).await.unwrap();
+    within(client.unstable().create_topic(request)).await.unwrap();
     // Creates the shards of the groups.
-    within(client.set_group_offsets("other", offset(0))).await.unwrap();
+    within(client.unstable().set_group_offsets("other", offset(0))).await.unwrap();
     cluster.until_healthy().await;
     let partitions = cluster.describe(ORDERS).await.partitions;
     let dead = partitions[0].leader;
@@ -519,7 +519,7 @@ async fn partition_without_a_leader_does_not_delay_the_others() {
 async fn consumer_continues_at_the_nearest_offset_if_that_of_the_group_is_outside_of_the_log() {
     let (_cluster, client) = start(1).await;
     produce(&client, 1, 0..10).await;
-    within(client.set_group_offsets(GROUP, offset(100))).await.unwrap();
+    within(client.unstable().set_group_offsets(GROUP, offset(100))).await.unwrap();
     let mut reports = Reports::new();
     let mut tasks = JoinSet::new();
     let (sender, mut resets) = mpsc::unbounded_channel();
@@ -532,8 +532,8 @@ async fn consumer_continues_at_the_nearest_offset_if_that_of_the_group_is_outsid
     produce(&client, 1, 10..20).await;
     reports.all(10..20).await;
 
-    within(client.trim_topic(ORDERS, 0, 15)).await.unwrap();
-    within(client.set_group_offsets("late", offset(5))).await.unwrap();
+    within(client.admin().trim_topic(ORDERS, 0, 15)).await.unwrap();
+    within(client.unstable().set_group_offsets("late", offset(5))).await.unwrap();
     let late = client.group("late").topics([ORDERS]).on_offset_reset(on_reset);
     let mut late = within(late.join()).await.unwrap();
     assert_eq!(within(late.next()).await.unwrap().offset.get(), 15);
@@ -568,31 +568,35 @@ async fn many_streams_do_not_delay_other_requests() {
         within(consumer.next()).await.unwrap().unwrap();
         consumers.push(consumer);
     }
-    within(client.list_groups()).await.unwrap();
+    within(client.unstable().list_groups()).await.unwrap();
 }
 
 #[tokio::test]
 async fn offsets_are_reset_only_while_the_group_has_no_members() {
     let (_cluster, client) = start(1).await;
     produce(&client, 1, 0..10).await;
-    within(client.set_group_offsets(GROUP, offset(7))).await.unwrap();
+    within(client.unstable().set_group_offsets(GROUP, offset(7))).await.unwrap();
     let mut consumer = within(client.group(GROUP).topics([ORDERS]).join()).await.unwrap();
     assert_eq!(within(consumer.next()).await.unwrap().offset.get(), 7);
-    let refused = within(client.set_group_offsets(GROUP, offset(0))).await.unwrap_err();
+    let refused = within(client.unstable().set_group_offsets(GROUP, offset(0))).await.unwrap_err();
     assert_eq!(refused.reason(), Some(Reason::GroupNotEmpty));
-    assert_eq!(within(client.delete_group(GROUP)).await.unwrap_err().reason(), Some(Reason::GroupNotEmpty));
+    assert_eq!(
+        within(client.admin().delete_group(GROUP)).await.unwrap_err().reason(),
+        Some(Reason::GroupNotEmpty)
+    );
     within(consumer.leave()).await.unwrap();
-    let group = within(client.describe_group(GROUP)).await.unwrap();
+    let group = within(client.unstable().describe_group(GROUP)).await.unwrap();
     assert_eq!(group.positions[0].committed_offset, Some(8));
     assert_eq!(group.positions[0].lag_records, Some(2));
-    within(client.delete_group(GROUP)).await.unwrap();
-    assert_eq!(within(client.list_groups()).await.unwrap(), []);
+    within(client.admin().delete_group(GROUP)).await.unwrap();
+    assert_eq!(within(client.unstable().list_groups()).await.unwrap(), []);
 }
 
 /// It would delete the stored offset, as the commits of Kafka's clients can.
 #[tokio::test]
 async fn the_greatest_offset_cannot_be_committed() {
     let (_cluster, client) = start(1).await;
-    let refused = within(client.set_group_offsets(GROUP, offset(i64::MAX as u64))).await.unwrap_err();
+    let refused =
+        within(client.unstable().set_group_offsets(GROUP, offset(i64::MAX as u64))).await.unwrap_err();
     assert_eq!(refused.reason(), Some(Reason::InvalidRequest));
 }

@@ -24,11 +24,11 @@ const GROUPS: &str = "__groups";
 /// Commits an offset for partition 0 of [`TOPIC`].
 async fn commit(client: &Client, group: &str, offset: u64) {
     let offset = v1::GroupOffset { topic: TOPIC.to_owned(), offset, ..Default::default() };
-    within(client.set_group_offsets(group, vec![offset])).await.unwrap();
+    within(client.unstable().set_group_offsets(group, vec![offset])).await.unwrap();
 }
 
 async fn committed(client: &Client) -> Option<u64> {
-    let group = within(client.describe_group(GROUP)).await.unwrap();
+    let group = within(client.unstable().describe_group(GROUP)).await.unwrap();
     group.positions.iter().find_map(|position| position.committed_offset)
 }
 

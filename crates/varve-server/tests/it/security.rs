@@ -243,15 +243,15 @@ async fn node_can_limit_itself_to_describing() {
     };
     let console = connect(certificates.node("node-1")).await;
     for object in [TOPIC, "group:billing", "*"] {
-        let decisions = within(console.check_access("", object)).await.unwrap().decisions;
+        let decisions = within(console.unstable().check_access("", object)).await.unwrap().decisions;
         let allowed = decisions.iter().filter(|decision| decision.allowed);
         assert_eq!(allowed.map(|decision| decision.action.as_str()).collect::<Vec<_>>(), ["describe"]);
     }
-    within(console.describe_topic(TOPIC)).await.unwrap();
-    let error = within(console.delete_topic(TOPIC)).await.unwrap_err().to_string();
+    within(console.unstable().describe_topic(TOPIC)).await.unwrap();
+    let error = within(console.admin().delete_topic(TOPIC)).await.unwrap_err().to_string();
     assert!(error.contains("may not delete"), "{error}");
     // A client gains nothing by it.
-    within(connect(certificates.client("nobody")).await.describe_topic(TOPIC)).await.unwrap_err();
+    within(connect(certificates.client("nobody")).await.unstable().describe_topic(TOPIC)).await.unwrap_err();
 }
 
 #[tokio::test(flavor = "multi_thread")]

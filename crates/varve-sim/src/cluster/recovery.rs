@@ -8,7 +8,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
-use varve_client::api::v1::{CreateTopicRequest, ReadConsistency, Topic, TopicSettings};
+use varve_client::unstable::api::v1::{CreateTopicRequest, ReadConsistency, Topic, TopicSettings};
 use varve_client::{Client, ClientError};
 
 /// Interval of health checks.
@@ -48,7 +48,7 @@ pub(super) async fn form_cluster(load: Load, stage: Stage) -> turmoil::Result {
             replication_factor: 3,
             settings: Some(settings),
         };
-        client.create_topic(request).await?;
+        client.unstable().create_topic(request).await?;
     }
     wait_until_healthy(&client, &stage, load.plan.nodes).await;
     stage.set("wait until all groups are idle");
@@ -88,8 +88,8 @@ pub(super) async fn recover(load: Load, stage: Stage, logs: Logs) -> turmoil::Re
 /// Waits until the cluster is healthy and has this many nodes.
 async fn wait_until_healthy(client: &Client, stage: &Stage, nodes: usize) {
     loop {
-        let health = client.cluster_health().await;
-        let servers = client.servers().await;
+        let health = client.unstable().cluster_health().await;
+        let servers = client.unstable().servers().await;
         stage.set(format!("wait for a healthy cluster: {health:?} {servers:?}"));
         if let (Ok(health), Ok(servers)) = (health, servers) {
             let alive = servers.servers.iter().filter(|server| server.alive).count();
@@ -107,8 +107,9 @@ async fn read_replicas(
     client: &Client,
     partition: TopicPartition,
 ) -> Result<Vec<u64>, ClientError> {
-    let tail = client.get_tail(partition.topic, partition.number, ReadConsistency::Linearizable).await?;
-    let topic = client.describe_topic(partition.topic).await?;
+    let tail =
+        client.unstable().get_tail(partition.topic, partition.number, ReadConsistency::Linearizable).await?;
+    let topic = client.unstable().describe_topic(partition.topic).await?;
     let mut first = None;
     for addr in replicas(client, &topic, partition).await? {
         let content = read_replica(client, partition, addr.clone(), tail.high_watermark).await?;
@@ -137,7 +138,7 @@ async fn replicas(
     topic: &Topic,
     partition: TopicPartition,
 ) -> Result<Vec<String>, ClientError> {
-    let servers = client.servers().await?.servers;
+    let servers = client.unstable().servers().await?.servers;
     let described = topic.partitions.iter().find(|found| found.partition == partition.number);
     let ids = described.map(|described| described.replicas.clone()).unwrap_or_default();
     let at = |id: &u64| servers.iter().find(|server| server.id == *id).map(|server| server.rpc_addr.clone());

@@ -202,7 +202,7 @@ fn check_file(args: &CheckArgs, policy_file: &Path) -> Result<(), Failure> {
 /// Asks the server that the command is connected to. All servers should have the same policy.
 async fn check_cluster(args: &CheckArgs) -> Result<(), Failure> {
     let connection = Connection::open(&args.connect).await?;
-    let access = connection.client.check_access(&args.subject, &args.topic).await;
+    let access = connection.client.unstable().check_access(&args.subject, &args.topic).await;
     let access = access.map_err(|error| connection.failure("check the policy of the cluster", &error))?;
     let action = args.action.as_str();
     let Some(decision) = access.decisions.iter().find(|decision| decision.action == action) else {

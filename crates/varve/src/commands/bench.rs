@@ -91,7 +91,7 @@ pub(crate) async fn run(args: BenchArgs, verbosity: Verbosity) -> Result<(), Fai
         measurements = benchmark.run(verbosity) => measurements,
     };
     if args.topic.is_none()
-        && let Err(error) = connection.client.delete_topic(topic.as_str()).await
+        && let Err(error) = connection.client.admin().delete_topic(topic.as_str()).await
     {
         verbosity.status(&format!("cannot delete topic {topic}: {error}"));
     }
@@ -103,7 +103,7 @@ async fn create_topic(args: &BenchArgs, connection: &Connection) -> Result<Topic
     let name = format!("varve-bench-{:016x}", SystemEntropy.next_u64());
     let request =
         CreateTopicRequest { name: name.clone(), partitions: args.partitions, ..Default::default() };
-    let created = connection.client.create_topic(request).await;
+    let created = connection.client.unstable().create_topic(request).await;
     created.map_err(|error| connection.failure(format!("create topic {name}"), &error))?;
     topic_name(&name).map_err(|problem| Failure::new(Exit::General, problem))
 }
@@ -258,7 +258,7 @@ impl Benchmark {
 
     /// The partitions of the topic with their end offsets.
     async fn end_offsets(&self) -> Result<Vec<(u32, u64)>, ClientError> {
-        let topic = self.connection.client.describe_topic(self.topic.as_str()).await?;
+        let topic = self.connection.client.unstable().describe_topic(self.topic.as_str()).await?;
         let ends = topic.partitions.iter().map(|part| (part.partition, part.high_watermark.unwrap_or(0)));
         Ok(ends.collect())
     }

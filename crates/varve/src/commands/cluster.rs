@@ -366,8 +366,11 @@ async fn info(args: InfoArgs) -> Result<(), Failure> {
 
 async fn cluster_info(connection: &Connection) -> Result<ClusterInfo, Failure> {
     let client = &connection.client;
-    let (members, topics, health) =
-        futures::join!(client.servers(), client.list_topics(), client.cluster_health());
+    let (members, topics, health) = futures::join!(
+        client.unstable().servers(),
+        client.unstable().list_topics(),
+        client.unstable().cluster_health()
+    );
     let members = members.map_err(|error| connection.failure("list the servers", &error))?;
     let topics = topics.map_err(|error| connection.failure("list topics", &error))?;
     let health = health.map_err(|error| connection.failure("check the health of the cluster", &error))?;
@@ -486,7 +489,8 @@ async fn read_version(connection: &Connection, server: &Server) -> Result<Option
     if !server.alive {
         return Ok(None);
     }
-    match tokio::time::timeout(VERSION_TIMEOUT, connection.client.metrics(&server.rpc_addr)).await {
+    match tokio::time::timeout(VERSION_TIMEOUT, connection.client.unstable().metrics(&server.rpc_addr)).await
+    {
         Ok(Ok(metrics)) => Ok(find_version(&metrics).map(str::to_owned)),
         Ok(Err(error)) if error.reason() == Some(Reason::PermissionDenied) => {
             Err(connection.failure(format!("read the version of {}", server.name), &error))
@@ -559,7 +563,7 @@ async fn transfer_leadership(args: TransferArgs, verbosity: Verbosity) -> Result
     let (group, leader) = match (&args.topic, args.partition) {
         (Some(topic), Some(partition)) => {
             let group = format!("{topic}/{partition}");
-            match client.transfer_leadership(topic.as_str(), partition, to).await {
+            match client.admin().transfer_leadership(topic.as_str(), partition, to).await {
                 Ok(leader) => (group, leader),
                 Err(error) => {
                     let action = format!("transfer the leadership of {group}");
@@ -568,7 +572,7 @@ async fn transfer_leadership(args: TransferArgs, verbosity: Verbosity) -> Result
             }
         }
         _ => {
-            let leader = client.transfer_controller(to).await;
+            let leader = client.admin().transfer_controller(to).await;
             let failure = |error| connection.failure("transfer the leadership of the controller", &error);
             ("the controller".to_owned(), leader.map_err(failure)?)
         }
@@ -587,7 +591,7 @@ async fn recover_partition(args: RecoverPartitionArgs, verbosity: Verbosity) -> 
         None => None,
     };
     let group = format!("{topic}/{partition}");
-    match connection.client.recover_partition(topic.as_str(), partition, to, args.recreate).await {
+    match connection.client.admin().recover_partition(topic.as_str(), partition, to, args.recreate).await {
         Ok(leader) => print_leader(&connection, leader, &group, verbosity).await,
         Err(error) => return Err(connection.topic_failure(format!("recover {group}"), topic, &error).await),
     }
@@ -606,7 +610,7 @@ async fn recover_all(connection: &Connection, recreate: bool, verbosity: Verbosi
     let servers = connection.servers().await?;
     let count = leaderless.len();
     let recoveries = stream::iter(leaderless).map(|(topic, partition)| async move {
-        let recovered = connection.client.recover_partition(&topic, partition, None, recreate).await;
+        let recovered = connection.client.admin().recover_partition(&topic, partition, None, recreate).await;
         (format!("{topic}/{partition}"), recovered)
     });
     let mut recoveries = recoveries.buffer_unordered(RECOVERIES_AT_ONCE);
@@ -654,7 +658,7 @@ async fn decommission(args: DecommissionArgs, verbosity: Verbosity) -> Result<()
     let id = NodeId::new(server.id);
     let label = server_label(&server);
     let action = if args.cancel { "cancel the decommission of" } else { "decommission" };
-    let response = connection.client.decommission(id, args.cancel).await;
+    let response = connection.client.unstable().decommission(id, args.cancel).await;
     let response = response.map_err(|error| connection.failure(format!("{action} {label}"), &error))?;
     if args.cancel {
         verbosity.status(&format!("canceled the decommission of {label}"));
@@ -708,7 +712,7 @@ async fn wait_until_removed(
 async fn readmit(args: ReadmitArgs, verbosity: Verbosity) -> Result<(), Failure> {
     let connection = Connection::open(&args.connect).await?;
     let name = &args.name;
-    let readmitted = connection.client.readmit(name).await;
+    let readmitted = connection.client.admin().readmit(name).await;
     readmitted.map_err(|error| connection.failure(format!("readmit {name}"), &error))?;
     verbosity.status(&format!("{name} can join the cluster again, with an empty data directory"));
     Ok(())
@@ -724,7 +728,7 @@ async fn maintenance(args: MaintenanceArgs, verbosity: Verbosity) -> Result<(), 
     let label = server_label(&server);
     let time = args.time.unwrap_or_default();
     let action = if args.cancel { "end" } else { "begin" };
-    let changed = connection.client.maintain(NodeId::new(server.id), time).await;
+    let changed = connection.client.admin().maintain(NodeId::new(server.id), time).await;
     changed.map_err(|error| connection.failure(format!("{action} the maintenance of {label}"), &error))?;
     verbosity.status(&match args.cancel {
         true => format!("{label} is no longer in maintenance"),
@@ -741,7 +745,7 @@ async fn init(args: InitArgs, verbosity: Verbosity) -> Result<(), Failure> {
         return Err(failure.hint("use --server with the address of one server; the others join its cluster"));
     }
     let connection = Connection::open(&args.connect).await?;
-    match connection.client.init_cluster().await {
+    match connection.client.admin().init_cluster().await {
         Ok(cluster) => verbosity.status(&format!("created cluster {cluster}")),
         Err(error) if error.reason() == Some(Reason::ClusterExists) && args.if_missing => {
             verbosity.status(&format!("nothing to do: {error}"));

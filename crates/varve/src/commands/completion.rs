@@ -93,14 +93,18 @@ pub(crate) fn complete_if_requested() {
 /// The names of all topics.
 pub(crate) fn topics() -> ArgValueCandidates {
     ArgValueCandidates::new(|| {
-        names(async |client| Ok(client.list_topics().await?.into_iter().map(|topic| topic.name).collect()))
+        names(async |client| {
+            Ok(client.unstable().list_topics().await?.into_iter().map(|topic| topic.name).collect())
+        })
     })
 }
 
 /// The names of all consumer groups.
 pub(crate) fn groups() -> ArgValueCandidates {
     ArgValueCandidates::new(|| {
-        names(async |client| Ok(client.list_groups().await?.into_iter().map(|group| group.name).collect()))
+        names(async |client| {
+            Ok(client.unstable().list_groups().await?.into_iter().map(|group| group.name).collect())
+        })
     })
 }
 
@@ -108,7 +112,7 @@ pub(crate) fn groups() -> ArgValueCandidates {
 pub(crate) fn servers() -> ArgValueCandidates {
     ArgValueCandidates::new(|| {
         names(async |client| {
-            Ok(client.servers().await?.servers.into_iter().map(|server| server.name).collect())
+            Ok(client.unstable().servers().await?.servers.into_iter().map(|server| server.name).collect())
         })
     })
 }
@@ -116,7 +120,9 @@ pub(crate) fn servers() -> ArgValueCandidates {
 /// The names of all users.
 pub(crate) fn users() -> ArgValueCandidates {
     ArgValueCandidates::new(|| {
-        names(async |client| Ok(client.list_users().await?.into_iter().map(|user| user.name).collect()))
+        names(async |client| {
+            Ok(client.unstable().list_users().await?.into_iter().map(|user| user.name).collect())
+        })
     })
 }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
 use varve_api::v1::{Server, Topic};
+use varve_client::unstable::UnstableOptions;
 use varve_client::{Client, ClientBuilder, ClientError};
 use varve_types::{NodeId, Reason, TopicName};
 
@@ -149,7 +150,7 @@ impl Connection {
             return failure;
         }
         let message = format!("topic {topic} does not exist on {}", self.target);
-        let topics = self.client.list_topics().await.unwrap_or_default();
+        let topics = self.client.unstable().list_topics().await.unwrap_or_default();
         Failure { message, ..failure }
             .did_you_mean(topic.as_str(), topics.iter().map(|topic| topic.name.as_str()))
     }
@@ -159,7 +160,7 @@ impl Connection {
     /// # Errors
     /// If the topic does not exist, or the request fails.
     pub(crate) async fn topic(&self, topic: &TopicName) -> Result<Topic, Failure> {
-        match self.client.describe_topic(topic.as_str()).await {
+        match self.client.unstable().describe_topic(topic.as_str()).await {
             Ok(description) => Ok(description),
             Err(error) => Err(self.topic_failure(format!("describe topic {topic}"), topic, &error).await),
         }
@@ -171,7 +172,7 @@ impl Connection {
     /// If a request fails.
     pub(crate) async fn topics(&self, names: Vec<String>) -> Result<Vec<Topic>, Failure> {
         let described = stream::iter(names).map(|name| async move {
-            match self.client.describe_topic(&name).await {
+            match self.client.unstable().describe_topic(&name).await {
                 Ok(topic) => Ok(Some(topic)),
                 // It was deleted after its name was read.
                 Err(error) if error.reason() == Some(Reason::TopicNotFound) => Ok(None),
@@ -187,7 +188,7 @@ impl Connection {
     /// # Errors
     /// If the request fails.
     pub(crate) async fn servers(&self) -> Result<Vec<Server>, Failure> {
-        let response = self.client.servers().await;
+        let response = self.client.unstable().servers().await;
         Ok(response.map_err(|error| self.failure("list the servers", &error))?.servers)
     }
 }

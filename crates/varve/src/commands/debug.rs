@@ -138,7 +138,7 @@ async fn bundle(args: BundleArgs, verbosity: Verbosity) -> Result<(), Failure> {
     let mut failed = Vec::new();
     for server in &servers {
         verbosity.status(&format!("collecting from {} at {}", server.name, server.rpc_addr));
-        match connection.client.collect(&server.rpc_addr).await {
+        match connection.client.unstable().collect(&server.rpc_addr).await {
             Ok(files) => {
                 let dir = format!("{}-{}", server.id, safe_file_name(&server.name));
                 for file in files {
@@ -158,7 +158,7 @@ async fn bundle(args: BundleArgs, verbosity: Verbosity) -> Result<(), Failure> {
     for (server, error) in failed {
         errors.push_str(&format!("{} at {}: {error}\n", server.name, server.rpc_addr));
     }
-    match connection.client.cluster_health().await {
+    match connection.client.unstable().cluster_health().await {
         Ok(health) => archive.add("cluster-health.txt", format!("{health:#?}\n").as_bytes())?,
         Err(error) => errors.push_str(&format!("cluster health: {error}\n")),
     }
@@ -222,7 +222,7 @@ async fn log_level(args: LogLevelArgs) -> Result<(), Failure> {
         None => ("read", ""),
     };
     for server in args.node.servers(&connection).await? {
-        let response = match connection.client.set_log_filter(&server.rpc_addr, filter).await {
+        let response = match connection.client.unstable().set_log_filter(&server.rpc_addr, filter).await {
             Ok(response) => response,
             Err(error) => {
                 let failure = connection.failure(format!("{verb} the log level of {}", server.name), &error);
@@ -257,7 +257,7 @@ async fn profile(args: ProfileArgs, verbosity: Verbosity) -> Result<(), Failure>
         );
     };
     verbosity.status(&format!("profiling {} for {} s", server.name, args.seconds));
-    let folded = connection.client.profile(&server.rpc_addr, args.seconds, args.frequency).await;
+    let folded = connection.client.unstable().profile(&server.rpc_addr, args.seconds, args.frequency).await;
     let folded = folded.map_err(|error| {
         let failure = connection.failure(format!("profile {}", server.name), &error);
         match error.reason() {

@@ -7,7 +7,8 @@ use varve_admin::groups::{GroupLag, UNKNOWN_LAG, format_lag, lag_ms, short_id, s
 use varve_admin::position::{StartPosition, parse_start};
 use varve_api::time::ms_from_timestamp;
 use varve_api::v1;
-use varve_client::{ClientError, OffsetChange, ResetError};
+use varve_client::ClientError;
+use varve_client::admin::{OffsetChange, ResetError};
 use varve_types::{Offset, Reason, TopicName};
 
 use crate::cli::{ConnectArgs, Verbosity, topic_name};
@@ -125,14 +126,14 @@ pub(crate) async fn run(command: GroupCommand, verbosity: Verbosity) -> Result<(
 
 async fn list(args: ListArgs, verbosity: Verbosity) -> Result<(), Failure> {
     let connection = Connection::open(&args.connect).await?;
-    let groups = connection.client.list_groups().await;
+    let groups = connection.client.unstable().list_groups().await;
     let groups = groups.map_err(|error| connection.failure("list consumer groups", &error))?;
     let rows = stream::iter(&groups).map(async |group| {
         if args.output == Format::Raw {
             return GroupRow::new(group, None);
         }
         // The lag is unknown if the group was deleted meanwhile, or its coordinator does not answer.
-        let described = connection.client.describe_group(&group.name).await.ok();
+        let described = connection.client.unstable().describe_group(&group.name).await.ok();
         GroupRow::new(group, described.and_then(|described| GroupLag::of(&described.positions)))
     });
     let rows: Vec<GroupRow> = rows.buffered(DESCRIBED_AT_ONCE).collect().await;
@@ -164,7 +165,7 @@ async fn describe(args: DescribeArgs) -> Result<(), Failure> {
     let connection = Connection::open(&args.connect).await?;
     args.watch
         .run(async || {
-            let group = match connection.client.describe_group(&args.group).await {
+            let group = match connection.client.unstable().describe_group(&args.group).await {
                 Ok(group) => group,
                 Err(error) => return Err(failure(&connection, "describe", &args.group, &error).await),
             };
@@ -185,7 +186,7 @@ async fn delete(args: DeleteArgs, verbosity: Verbosity) -> Result<(), Failure> {
     if let Some(topic) = &args.topic {
         return delete_offsets(&connection, &args.group, topic, verbosity).await;
     }
-    if let Err(error) = connection.client.delete_group(&args.group).await {
+    if let Err(error) = connection.client.admin().delete_group(&args.group).await {
         return Err(failure(&connection, "delete", &args.group, &error).await);
     }
     verbosity.status(&format!("deleted consumer group {}", args.group));
@@ -198,7 +199,7 @@ async fn delete_offsets(
     topic: &TopicName,
     verbosity: Verbosity,
 ) -> Result<(), Failure> {
-    let positions = match connection.client.describe_group(group).await {
+    let positions = match connection.client.unstable().describe_group(group).await {
         Ok(described) => described.positions,
         Err(error) => return Err(failure(connection, "describe", group, &error).await),
     };
@@ -210,7 +211,7 @@ async fn delete_offsets(
         return Err(Failure::new(Exit::NotFound, message).did_you_mean(topic.as_str(), topics));
     }
     let partitions = v1::TopicPartitions { topic: topic.to_string(), partitions, topic_id: String::new() };
-    if let Err(error) = connection.client.delete_group_offsets(group, vec![partitions]).await {
+    if let Err(error) = connection.client.unstable().delete_group_offsets(group, vec![partitions]).await {
         return Err(failure(connection, "delete offsets of", group, &error).await);
     }
     verbosity.status(&format!("deleted the offsets of topic {topic} in consumer group {group}"));
@@ -221,13 +222,13 @@ async fn reset(args: ResetArgs, verbosity: Verbosity) -> Result<(), Failure> {
     let connection = Connection::open(&args.connect).await?;
     let client = &connection.client;
     let to = read_from(args.to, now_ms());
-    let planned = client.plan_group_reset(&args.group, &args.topic, args.partition, to).await;
+    let planned = client.admin().plan_group_reset(&args.group, &args.topic, args.partition, to).await;
     let changes = match planned {
         Ok(changes) => changes,
         Err(error) => return Err(reset_failure(&connection, &args, error).await),
     };
     if !args.dry_run
-        && let Err(error) = client.apply_group_reset(&args.group, &args.topic, &changes).await
+        && let Err(error) = client.admin().apply_group_reset(&args.group, &args.topic, &changes).await
     {
         return Err(failure(&connection, "reset", &args.group, &error).await);
     }
@@ -271,7 +272,7 @@ async fn failure(connection: &Connection, action: &str, group: &str, error: &Cli
     let failure = connection.failure(format!("{action} consumer group {group}"), error);
     match error.reason() {
         Some(Reason::GroupNotFound) => {
-            let groups = connection.client.list_groups().await.unwrap_or_default();
+            let groups = connection.client.unstable().list_groups().await.unwrap_or_default();
             failure.did_you_mean(group, groups.iter().map(|group| group.name.as_str()))
         }
         Some(Reason::GroupNotEmpty) => {

@@ -72,7 +72,7 @@ async fn check(connect: &ConnectArgs) -> Result<ServerHealth, Failure> {
         return Ok(ServerHealth { ready, cluster_id: String::new(), servers: Vec::new() });
     }
     let connection = Connection::open(connect).await?;
-    let response = connection.client.servers().await;
+    let response = connection.client.unstable().servers().await;
     let response = response.map_err(|error| connection.failure("list the servers", &error))?;
     let servers = response.servers.into_iter().map(|server| KnownServer {
         id: server.id,

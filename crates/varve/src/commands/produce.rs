@@ -195,7 +195,7 @@ async fn producer(
     connection: &Connection,
     verbosity: Verbosity,
 ) -> Result<Producer, ClientError> {
-    let exists = connection.client.topic_exists(args.topic.as_str()).await?;
+    let exists = connection.client.admin().topic_exists(args.topic.as_str()).await?;
     let builder = connection.client.producer(args.topic.as_str());
     let producer = builder
         .acks(args.acks.into())

@@ -185,7 +185,7 @@ async fn create(args: CreateArgs, verbosity: Verbosity) -> Result<(), Failure> {
         replication_factor: args.replication_factor.unwrap_or(0),
         settings: Some(args.settings.to_proto()),
     };
-    let created = connection.client.create_topic(request).await;
+    let created = connection.client.unstable().create_topic(request).await;
     let created =
         created.map_err(|error| connection.failure(format!("create topic {}", args.topic), &error))?;
     let partitions = created.partitions.len();
@@ -205,8 +205,12 @@ async fn create(args: CreateArgs, verbosity: Verbosity) -> Result<(), Failure> {
 
 async fn list(args: ListArgs, verbosity: Verbosity) -> Result<(), Failure> {
     let connection = Connection::open(&args.connect).await?;
-    let topics =
-        connection.client.list_topics().await.map_err(|error| connection.failure("list topics", &error))?;
+    let topics = connection
+        .client
+        .unstable()
+        .list_topics()
+        .await
+        .map_err(|error| connection.failure("list topics", &error))?;
     let rows: Vec<TopicRow> = if args.wide {
         let topics = connection.topics(topics.into_iter().map(|topic| topic.name).collect()).await?;
         let servers = connection.servers().await?;
@@ -267,7 +271,7 @@ async fn alter(args: AlterArgs, verbosity: Verbosity) -> Result<(), Failure> {
         replication_factor: args.replication_factor,
         reset_settings: args.settings.reset(),
     };
-    if let Err(error) = connection.client.alter_topic(request).await {
+    if let Err(error) = connection.client.unstable().alter_topic(request).await {
         return Err(connection
             .topic_failure(format!("alter topic {}", args.topic), &args.topic, &error)
             .await);
@@ -288,7 +292,7 @@ async fn delete(args: DeleteArgs, verbosity: Verbosity) -> Result<(), Failure> {
     if !args.yes {
         confirm(&describe::summary(&topic), &args.topic)?;
     }
-    if let Err(error) = connection.client.delete_topic(args.topic.as_str()).await {
+    if let Err(error) = connection.client.admin().delete_topic(args.topic.as_str()).await {
         return Err(connection
             .topic_failure(format!("delete topic {}", args.topic), &args.topic, &error)
             .await);
@@ -367,12 +371,14 @@ async fn trim_partition(
     now_ms: i64,
 ) -> Result<u64, ClientError> {
     let first_kept = match before {
-        EndPosition::Offset(offset) => return client.trim_topic(topic.as_str(), partition, offset).await,
+        EndPosition::Offset(offset) => {
+            return client.admin().trim_topic(topic.as_str(), partition, offset).await;
+        }
         EndPosition::End => ReadFrom::End,
         EndPosition::Time(time) => ReadFrom::Time(Timestamp::new(time.unix_ms(now_ms))),
     };
     let offset = client.find_offset(topic.as_str(), partition, first_kept).await?;
-    client.trim_topic(topic.as_str(), partition, offset.get()).await
+    client.admin().trim_topic(topic.as_str(), partition, offset.get()).await
 }
 
 async fn trim_failure(
@@ -508,7 +514,7 @@ async fn wait_for_leaders(client: &Client, created: Topic, verbosity: Verbosity)
         bar.set_position(led as u64);
         sleep(LEADER_POLL_INTERVAL).await;
         // The topic exists, so a failed request is no error of the command.
-        let Ok(topic) = client.describe_topic(&name).await else { continue };
+        let Ok(topic) = client.unstable().describe_topic(&name).await else { continue };
         if count_led(&topic) > led {
             (led, last_progress) = (count_led(&topic), Instant::now());
         }

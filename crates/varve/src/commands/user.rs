@@ -119,7 +119,7 @@ async fn create(args: CreateArgs, verbosity: Verbosity) -> Result<(), Failure> {
         None if args.generate => generate_password(),
         None => ask_for_password(&args.user).await?,
     };
-    let created = connection.client.create_user(&args.user, &password, args.replace).await;
+    let created = connection.client.admin().create_user(&args.user, &password, args.replace).await;
     created.map_err(|error| connection.failure(format!("create user {}", args.user), &error))?;
     if args.generate {
         let mut out = Output::new();
@@ -135,7 +135,7 @@ async fn create(args: CreateArgs, verbosity: Verbosity) -> Result<(), Failure> {
 
 async fn list(args: ListArgs) -> Result<(), Failure> {
     let connection = Connection::open(&args.connect).await?;
-    let users = connection.client.list_users().await;
+    let users = connection.client.unstable().list_users().await;
     let users = users.map_err(|error| connection.failure("list users", &error))?;
     let rows: Vec<UserRow> = users.iter().map(UserRow::new).collect();
     let mut out = Output::new();
@@ -154,7 +154,7 @@ async fn list(args: ListArgs) -> Result<(), Failure> {
 
 async fn delete(args: DeleteArgs, verbosity: Verbosity) -> Result<(), Failure> {
     let connection = Connection::open(&args.connect).await?;
-    if let Err(error) = connection.client.delete_user(&args.user).await {
+    if let Err(error) = connection.client.admin().delete_user(&args.user).await {
         return Err(delete_failure(&connection, &args.user, &error).await);
     }
     verbosity.status(&format!("deleted user {}", args.user));
@@ -167,7 +167,7 @@ async fn delete_failure(connection: &Connection, user: &str, error: &ClientError
     if error.reason() != Some(Reason::UserNotFound) {
         return failure;
     }
-    let users = connection.client.list_users().await.unwrap_or_default();
+    let users = connection.client.unstable().list_users().await.unwrap_or_default();
     failure.did_you_mean(user, users.iter().map(|user| user.name.as_str()))
 }
 

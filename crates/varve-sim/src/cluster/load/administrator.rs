@@ -31,8 +31,10 @@ pub(super) async fn run(load: Load, client: Client, entropy: SeededEntropy) {
 
 async fn transfer(client: &Client, partition: Option<TopicPartition>) -> Result<(), ClientError> {
     match partition {
-        Some(TopicPartition { topic, number }) => client.transfer_leadership(topic, number, None).await,
-        None => client.transfer_controller(None).await,
+        Some(TopicPartition { topic, number }) => {
+            client.admin().transfer_leadership(topic, number, None).await
+        }
+        None => client.admin().transfer_controller(None).await,
     }
     .map(drop)
 }

@@ -8,7 +8,7 @@ use crate::cluster::text::text_of;
 use std::rc::Rc;
 use varve_check::{Outcome, Request};
 use varve_client::Client;
-use varve_client::api::v1::{ProduceRecord, ProduceRequest, ReadConsistency};
+use varve_client::unstable::api::v1::{ProduceRecord, ProduceRequest, ReadConsistency};
 use varve_env::SeededEntropy;
 
 /// Maximum pause between two appends, in milliseconds.
@@ -19,7 +19,7 @@ pub(super) async fn run(load: Load, client: Client, partition: TopicPartition, e
         pause(&*entropy, PAUSE_MS_MAX).await;
         // The offset may be outdated. The append is then rejected.
         let consistency = ReadConsistency::Committed;
-        if let Ok(tail) = client.get_tail(partition.topic, partition.number, consistency).await {
+        if let Ok(tail) = client.unstable().get_tail(partition.topic, partition.number, consistency).await {
             append(&load, &client, partition, tail.high_watermark).await;
         }
     }
@@ -37,7 +37,7 @@ async fn append(load: &Load, client: &Client, partition: TopicPartition, expecte
         ..Default::default()
     };
     let op = journal.begin(partition, Request::Append { value });
-    match client.produce(request).await {
+    match client.unstable().produce(request).await {
         Ok(appended) => {
             let offset = appended.first_offset.unwrap_or(u64::MAX);
             journal.end(op, Outcome::Appended { offset });

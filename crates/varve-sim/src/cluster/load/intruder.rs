@@ -5,8 +5,9 @@ use crate::cluster::host::chain;
 use crate::cluster::plan::Plan;
 use crate::cluster::security::{Certificates, INTRUDER};
 use std::time::Duration;
-use varve_client::api::v1::{CreateTopicRequest, ProduceRecord, ProduceRequest, ReadConsistency};
 use varve_client::types::Reason;
+use varve_client::unstable::UnstableOptions;
+use varve_client::unstable::api::v1::{CreateTopicRequest, ProduceRecord, ProduceRequest, ReadConsistency};
 use varve_client::{Client, ClientBuilder, ClientError, ClientTls, TlsError};
 use varve_env::{Entropy, SeededEntropy};
 
@@ -86,10 +87,13 @@ async fn attempt_operations(client: &Client, plan: &Plan) -> Vec<(&'static str, 
     };
     let create = CreateTopicRequest { name: "smuggled".to_owned(), partitions: 1, ..Default::default() };
     vec![
-        ("append", client.produce(append).await.map(drop)),
-        ("read the end of the log", client.get_tail(&name, 0, ReadConsistency::Committed).await.map(drop)),
-        ("create a topic", client.create_topic(create).await.map(drop)),
-        ("transfer leadership", client.transfer_controller(None).await.map(drop)),
+        ("append", client.unstable().produce(append).await.map(drop)),
+        (
+            "read the end of the log",
+            client.unstable().get_tail(&name, 0, ReadConsistency::Committed).await.map(drop),
+        ),
+        ("create a topic", client.unstable().create_topic(create).await.map(drop)),
+        ("transfer leadership", client.admin().transfer_controller(None).await.map(drop)),
     ]
 }
 

@@ -7,8 +7,8 @@ use crate::cluster::journal::TopicPartition;
 use crate::cluster::text::value_of;
 use std::rc::Rc;
 use varve_check::{Outcome, Request};
-use varve_client::api::v1;
-use varve_client::api::v1::ReadConsistency;
+use varve_client::unstable::api::v1;
+use varve_client::unstable::api::v1::ReadConsistency;
 use varve_client::{Client, ClientError};
 use varve_env::{Entropy, SeededEntropy};
 
@@ -39,7 +39,8 @@ pub(super) async fn run(load: Load, client: Client, partition: TopicPartition, e
 }
 
 async fn read_tail(client: &Client, partition: TopicPartition) -> Result<Outcome, ClientError> {
-    let tail = client.get_tail(partition.topic, partition.number, ReadConsistency::Linearizable).await?;
+    let tail =
+        client.unstable().get_tail(partition.topic, partition.number, ReadConsistency::Linearizable).await?;
     Ok(Outcome::Read { first_offset: 0, values: Vec::new(), high_watermark: tail.high_watermark })
 }
 
@@ -53,7 +54,7 @@ async fn read(client: &Client, partition: TopicPartition, next: &mut u64) -> Res
         consistency: ReadConsistency::Linearizable.into(),
         ..Default::default()
     };
-    let response = client.consume(request).await?;
+    let response = client.unstable().consume(request).await?;
     let values = response.records.iter().map(|record| value_of(record.value.as_deref().unwrap_or_default()));
     let values: Vec<u64> = values.collect();
     let first_offset = response.records.first().map_or(*next, |record| record.offset);

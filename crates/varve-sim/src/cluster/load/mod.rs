@@ -21,6 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
 use varve_client::Client;
+use varve_client::unstable::UnstableOptions;
 use varve_env::{Blocking, Entropy, Env, SeededEntropy, TaskSpawn};
 use varve_telemetry::Telemetry;
 

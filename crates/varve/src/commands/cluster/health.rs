@@ -153,7 +153,7 @@ fn print(args: &HealthArgs, health: &ClusterHealth) -> Result<(), Failure> {
 }
 
 async fn check(connection: &Connection, strict: bool) -> Result<ClusterHealth, Failure> {
-    let health = connection.client.cluster_health().await;
+    let health = connection.client.unstable().cluster_health().await;
     let health = health.map_err(|error| connection.failure("check the health of the cluster", &error))?;
     Ok(ClusterHealth::new(health, strict))
 }
@@ -163,7 +163,7 @@ async fn affected_partitions(
     connection: &Connection,
     health: &ClusterHealth,
 ) -> Result<Vec<AffectedPartition>, Failure> {
-    let topics = connection.client.list_topics().await;
+    let topics = connection.client.unstable().list_topics().await;
     let topics = topics.map_err(|error| connection.failure("list topics", &error))?;
     let listed: u32 = topics.iter().map(|topic| topic.partitions).sum();
     let mut names: Vec<String> = topics.into_iter().map(|topic| topic.name).collect();

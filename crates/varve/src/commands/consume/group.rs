@@ -105,7 +105,7 @@ impl ConsumeRun<'_> {
 
 /// A warning about a jump to another offset, which the user would not notice otherwise.
 fn describe_reset(reset: &OffsetReset) -> String {
-    let OffsetReset { partition: TopicPartition { topic, partition }, from, to } = reset;
+    let OffsetReset { partition: TopicPartition { topic, partition }, from, to, .. } = reset;
     match to.distance_from(*from) {
         Some(skipped) => {
             let skipped = plural(usize::try_from(skipped).unwrap_or(usize::MAX), "record");

@@ -65,13 +65,13 @@ async fn request_health(
     // A client backs off after a failed connection, so each request uses a new one.
     let builder = client_builder(tls).call_timeout(HEALTH_REQUEST_TIMEOUT);
     let client = builder.connect(&cluster_address(nodes)).await?;
-    let servers = client.servers().await?.servers;
+    let servers = client.unstable().servers().await?.servers;
     let is_missing = |node: &&DevNode| servers.iter().all(|server| server.name != node.name);
     for node in nodes.iter().filter(is_missing).filter(|node| node.was_replaced()) {
         // This fails if the node is already readmitted. After other failures, the next request tries again.
-        drop(client.readmit(&node.name).await);
+        drop(client.admin().readmit(&node.name).await);
     }
-    Ok((servers, client.cluster_health().await?))
+    Ok((servers, client.unstable().cluster_health().await?))
 }
 
 /// Why the cluster is not ready yet.

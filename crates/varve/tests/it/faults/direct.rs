@@ -7,9 +7,9 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tonic::transport::{Channel, Endpoint};
 use varve_check::{Outcome, Request};
-use varve_client::api::status::from_status;
-use varve_client::api::v1;
-use varve_client::api::v1::log_service_client::LogServiceClient;
+use varve_client::unstable::api::status::from_status;
+use varve_client::unstable::api::v1;
+use varve_client::unstable::api::v1::log_service_client::LogServiceClient;
 
 use super::TOPIC;
 use super::load::{FREE_SESSION, Load, tail_read, text_of};

@@ -8,8 +8,8 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use varve_check::{Outcome, Request};
-use varve_client::api::v1::ReadConsistency;
 use varve_client::types::Offset;
+use varve_client::unstable::api::v1::ReadConsistency;
 use varve_client::{
     Client, ConsumedBatch, Delivery, PartitionServer, PartitionServers, Picker, ProducerRecord,
 };
@@ -118,7 +118,7 @@ impl Load {
                 producer.await.unwrap();
             }
         });
-        let tail = self.client.get_tail(&self.topic, 0, ReadConsistency::Linearizable);
+        let tail = self.client.unstable().get_tail(&self.topic, 0, ReadConsistency::Linearizable);
         let tail = self.wait("the end offset is known", tail).unwrap().high_watermark;
         let mut followed = self.followed.clone();
         let caught_up =
@@ -201,7 +201,7 @@ async fn read_end_offsets(client: Client, topic: String, recorder: Arc<Recorder>
     let mut acknowledged = recorder.acknowledged();
     while acknowledged.changed().await.is_ok() {
         let op = recorder.begin(Request::Read { session: END_OFFSETS_SESSION, linearizable: true });
-        match client.get_tail(&topic, 0, ReadConsistency::Linearizable).await {
+        match client.unstable().get_tail(&topic, 0, ReadConsistency::Linearizable).await {
             Ok(tail) => recorder.end(op, tail_read(tail.high_watermark)),
             Err(error) => recorder.error(op, error),
         }

@@ -4,10 +4,10 @@ use std::time::{Duration, Instant};
 
 use tokio::task::JoinSet;
 use tonic::transport::Endpoint;
-use varve_client::api::status::from_status;
-use varve_client::api::v1;
-use varve_client::api::v1::log_service_client::LogServiceClient;
 use varve_client::types::{ApiError, Reason};
+use varve_client::unstable::api::status::from_status;
+use varve_client::unstable::api::v1;
+use varve_client::unstable::api::v1::log_service_client::LogServiceClient;
 
 use super::fleet::Fleet;
 use super::load::Load;

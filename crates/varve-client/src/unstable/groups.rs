@@ -1,18 +1,19 @@
-//! Administration of consumer groups.
+//! Calls for consumer groups.
 
 use varve_api::v1;
 
-use super::offsets::{offsets_per_request, refused_offset_error};
+use super::Requests;
+use crate::ClientError;
 use crate::client::group_service;
-use crate::{Client, ClientError};
+use crate::group::{offsets_per_request, refused_offset_error};
 
-impl Client {
+impl Requests<'_> {
     /// Lists the consumer groups, sorted by name.
     ///
     /// # Errors
     /// As for any call.
-    pub async fn list_groups(&self) -> Result<Vec<v1::GroupSummary>, ClientError> {
-        let call = self.call_any(true, v1::ListGroupsRequest {}, |channel, request| async move {
+    pub async fn list_groups(self) -> Result<Vec<v1::GroupSummary>, ClientError> {
+        let call = self.client.call_any(true, v1::ListGroupsRequest {}, |channel, request| async move {
             group_service(channel).list_groups(request).await
         });
         Ok(call.await?.groups)
@@ -22,12 +23,13 @@ impl Client {
     ///
     /// # Errors
     /// `GROUP_NOT_FOUND`, or as for any call.
-    pub async fn describe_group(&self, group: &str) -> Result<v1::DescribeGroupResponse, ClientError> {
+    pub async fn describe_group(self, group: &str) -> Result<v1::DescribeGroupResponse, ClientError> {
         let request = v1::DescribeGroupRequest { group: group.to_owned() };
-        self.call_any(true, request, |channel, request| async move {
-            group_service(channel).describe_group(request).await
-        })
-        .await
+        self.client
+            .call_any(true, request, |channel, request| async move {
+                group_service(channel).describe_group(request).await
+            })
+            .await
     }
 
     /// Sets the offsets of a consumer group that has no members. A missing group is created.
@@ -36,7 +38,7 @@ impl Client {
     /// `GROUP_NOT_EMPTY`, `TOPIC_NOT_FOUND`, `PARTITION_NOT_FOUND`, or as for any call. Thousands of offsets take
     /// several requests, and some of them may then be set.
     pub async fn set_group_offsets(
-        &self,
+        self,
         group: &str,
         offsets: Vec<v1::GroupOffset>,
     ) -> Result<(), ClientError> {
@@ -47,7 +49,7 @@ impl Client {
                 offsets: offsets.to_vec(),
                 ..v1::CommitOffsetsRequest::default()
             };
-            let call = self.call_any(true, request, |channel, request| async move {
+            let call = self.client.call_any(true, request, |channel, request| async move {
                 group_service(channel).commit_offsets(request).await
             });
             if let Some(refused) = call.await?.refused.into_iter().next() {
@@ -62,26 +64,13 @@ impl Client {
     /// # Errors
     /// `GROUP_NOT_FOUND`, `GROUP_NOT_EMPTY`, or as for any call.
     pub async fn delete_group_offsets(
-        &self,
+        self,
         group: &str,
         partitions: Vec<v1::TopicPartitions>,
     ) -> Result<(), ClientError> {
         let request = v1::DeleteOffsetsRequest { group: group.to_owned(), partitions };
-        let call = self.call_any(true, request, |channel, request| async move {
+        let call = self.client.call_any(true, request, |channel, request| async move {
             group_service(channel).delete_offsets(request).await
-        });
-        call.await.map(drop)
-    }
-
-    /// Deletes a consumer group that has no members, with its offsets.
-    ///
-    /// # Errors
-    /// `GROUP_NOT_FOUND`, `GROUP_NOT_EMPTY`, or as for any call. If the answer was lost, the group may be deleted:
-    /// see [`ClientError::may_have_happened`].
-    pub async fn delete_group(&self, group: &str) -> Result<(), ClientError> {
-        let request = v1::DeleteGroupRequest { group: group.to_owned() };
-        let call = self.call_any(false, request, |channel, request| async move {
-            group_service(channel).delete_group(request).await
         });
         call.await.map(drop)
     }

@@ -1,10 +1,12 @@
 //! Resets of consumer groups: processing records again, or skipping them.
 
+use std::ops::Range;
+
 use futures::{StreamExt, TryStreamExt, stream};
-use varve_api::v1;
 use varve_types::{Offset, Reason, TopicName};
 
-use crate::{Client, ClientError, ReadFrom};
+use super::Admin;
+use crate::{ClientError, ReadConsistency, ReadFrom, TopicPartition};
 
 /// Partitions whose offsets are looked up at the same time.
 const LOOKUPS_AT_ONCE: usize = 16;
@@ -50,14 +52,14 @@ pub enum ResetError {
     Client(#[from] ClientError),
 }
 
-impl Client {
+impl Admin<'_> {
     /// Finds the offsets at which a consumer group continues if it is reset to a position: in one partition of a topic,
     /// or in all of them. Changes nothing. The group need not exist.
     ///
     /// # Errors
     /// If the topic, the partition or the offset does not exist, or a request fails.
     pub async fn plan_group_reset(
-        &self,
+        self,
         group: &str,
         topic: &TopicName,
         partition: Option<u32>,
@@ -76,10 +78,10 @@ impl Client {
             Err(error) if error.reason() == Some(Reason::GroupNotFound) => Vec::new(),
             Err(error) => return Err(error.into()),
         };
-        positions.retain(|position| position.topic == topic.as_str());
+        positions.retain(|position| position.partition.topic == *topic);
         let changes = stream::iter(partitions).map(|partition| {
-            let position = positions.iter().find(|position| position.partition == partition);
-            let current = position.and_then(|position| position.committed_offset).map(Offset::new);
+            let position = positions.iter().find(|position| position.partition.partition == partition);
+            let current = position.and_then(|position| position.committed_offset);
             async move {
                 let new = self.offset_after_reset(topic, partition, to).await?;
                 Ok::<_, ResetError>(OffsetChange { partition, current, new })
@@ -91,31 +93,27 @@ impl Client {
     /// Sets the offsets of a plan.
     ///
     /// # Errors
-    /// As [`Client::set_group_offsets`].
+    /// As [`Admin::set_group_offsets`].
     pub async fn apply_group_reset(
-        &self,
+        self,
         group: &str,
         topic: &TopicName,
         changes: &[OffsetChange],
     ) -> Result<(), ClientError> {
-        let offsets = changes.iter().map(|change| v1::GroupOffset {
-            topic: topic.to_string(),
-            partition: change.partition,
-            offset: change.new.get(),
-            ..v1::GroupOffset::default()
-        });
-        self.set_group_offsets(group, offsets.collect()).await
+        let offsets = changes
+            .iter()
+            .map(|change| (TopicPartition { topic: topic.clone(), partition: change.partition }, change.new));
+        self.set_group_offsets(group, offsets.collect::<Vec<_>>()).await
     }
 
     async fn offset_after_reset(
-        &self,
+        self,
         topic: &TopicName,
         partition: u32,
         to: ReadFrom,
     ) -> Result<Offset, ResetError> {
-        let tail = self.get_tail(topic.as_str(), partition, v1::ReadConsistency::Linearizable).await?;
-        let start = Offset::new(tail.log_start_offset);
-        let end = Offset::new(tail.high_watermark);
+        let offsets = self.client.offset_range(topic.as_str(), partition, ReadConsistency::Linearizable);
+        let Range { start, end } = offsets.await?;
         Ok(match to {
             ReadFrom::Start => start,
             ReadFrom::End => end,
@@ -124,7 +122,7 @@ impl Client {
             ReadFrom::Offset(offset) => {
                 return Err(ResetError::NoOffset { topic: topic.clone(), partition, offset, start, end });
             }
-            ReadFrom::Time(_) => self.find_offset(topic.as_str(), partition, to).await?,
+            ReadFrom::Time(_) => self.client.find_offset(topic.as_str(), partition, to).await?,
         })
     }
 }

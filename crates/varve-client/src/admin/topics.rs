@@ -1,0 +1,185 @@
+//! Administration of topics and their partitions.
+
+use varve_api::time::ms_from_timestamp;
+use varve_api::v1;
+use varve_types::{NodeId, Offset, Reason, Timestamp, TopicId, TopicName};
+
+use super::{Admin, TopicOptions, TopicSettings};
+use crate::ClientError;
+use crate::client::{Replica, Target, cluster_service};
+
+/// A topic in the list of topics.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct TopicSummary {
+    /// Its name.
+    pub name: TopicName,
+    /// As [`Topic::id`].
+    pub id: Option<TopicId>,
+    /// The number of partitions.
+    pub partitions: u32,
+    /// The number of replicas of each partition.
+    pub replication_factor: u32,
+}
+
+/// The description of a topic.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Topic {
+    /// Its name.
+    pub name: TopicName,
+    /// Differs from that of an earlier topic with the same name. `None` if the server does not report it.
+    pub id: Option<TopicId>,
+    /// When it was created.
+    pub create_time: Option<Timestamp>,
+    /// The number of replicas of each partition.
+    pub replication_factor: u32,
+    /// The settings as they were given.
+    pub settings: TopicSettings,
+    /// The settings with the defaults of the server that answered.
+    pub effective_settings: TopicSettings,
+    /// All partitions, sorted by number.
+    pub partitions: Vec<Partition>,
+}
+
+/// A partition of a [`Topic`]. Its offsets and size are `None` if no server with a replica answered.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Partition {
+    /// Its number, from 0.
+    pub partition: u32,
+    /// The leader, if there is one.
+    pub leader: Option<NodeId>,
+    /// The servers with a replica, including the leader.
+    pub replicas: Vec<NodeId>,
+    /// The offset of the first record.
+    pub log_start_offset: Option<Offset>,
+    /// The offset after the last committed record.
+    pub high_watermark: Option<Offset>,
+    /// The size of one replica on disk.
+    pub size_bytes: Option<u64>,
+}
+
+impl TopicSummary {
+    fn from_proto(topic: v1::TopicSummary) -> Result<Self, ClientError> {
+        Ok(Self {
+            name: TopicName::new(&topic.name)?,
+            id: topic.id.parse().ok(),
+            partitions: topic.partitions,
+            replication_factor: topic.replication_factor,
+        })
+    }
+}
+
+impl Topic {
+    fn from_proto(topic: v1::Topic) -> Result<Self, ClientError> {
+        Ok(Self {
+            name: TopicName::new(&topic.name)?,
+            id: topic.id.parse().ok(),
+            create_time: topic.create_time.as_ref().and_then(ms_from_timestamp).map(Timestamp::new),
+            replication_factor: topic.replication_factor,
+            settings: TopicSettings::from_proto(topic.settings.unwrap_or_default()),
+            effective_settings: TopicSettings::from_proto(topic.effective_settings.unwrap_or_default()),
+            partitions: topic.partitions.into_iter().map(Partition::from_proto).collect(),
+        })
+    }
+}
+
+impl Partition {
+    fn from_proto(partition: v1::Partition) -> Self {
+        Self {
+            partition: partition.partition,
+            leader: partition.leader.map(NodeId::new),
+            replicas: partition.replicas.into_iter().map(NodeId::new).collect(),
+            log_start_offset: partition.log_start_offset.map(Offset::new),
+            high_watermark: partition.high_watermark.map(Offset::new),
+            size_bytes: partition.size_bytes,
+        }
+    }
+}
+
+impl Admin<'_> {
+    /// Creates a topic.
+    ///
+    /// # Errors
+    /// `TOPIC_EXISTS`, `INVALID_TOPIC_NAME`, `INVALID_REQUEST`, or as for any call. If the answer was lost,
+    /// the topic may exist: see [`ClientError::may_have_happened`].
+    pub async fn create_topic(self, topic: &str, options: TopicOptions) -> Result<Topic, ClientError> {
+        Topic::from_proto(self.client.unstable().create_topic(options.into_create_request(topic)).await?)
+    }
+
+    /// Lists the topics, sorted by name.
+    ///
+    /// # Errors
+    /// As for any call.
+    pub async fn list_topics(self) -> Result<Vec<TopicSummary>, ClientError> {
+        self.client.unstable().list_topics().await?.into_iter().map(TopicSummary::from_proto).collect()
+    }
+
+    /// Describes a topic. Offsets and sizes come from the leaders of the partitions, if they answer.
+    ///
+    /// # Errors
+    /// `TOPIC_NOT_FOUND`, or as for any call.
+    pub async fn describe_topic(self, topic: &str) -> Result<Topic, ClientError> {
+        Topic::from_proto(self.client.unstable().describe_topic(topic).await?)
+    }
+
+    /// Changes the settings or the number of replicas of a topic, or adds partitions. Does not wait until replicas are
+    /// added or removed.
+    ///
+    /// # Errors
+    /// `TOPIC_NOT_FOUND`, `INVALID_REQUEST`, or as for any call.
+    pub async fn alter_topic(self, topic: &str, options: TopicOptions) -> Result<Topic, ClientError> {
+        Topic::from_proto(self.client.unstable().alter_topic(options.into_alter_request(topic)).await?)
+    }
+
+    /// Whether a topic exists. If it does, a producer or consumer that is built next need not ask for it again.
+    ///
+    /// # Errors
+    /// `INVALID_TOPIC_NAME`, or as for any call.
+    pub async fn topic_exists(self, topic: &str) -> Result<bool, ClientError> {
+        match self.client.topic_metadata(&TopicName::new(topic)?, false).await {
+            Ok(_) => Ok(true),
+            Err(error) if error.reason() == Some(Reason::TopicNotFound) => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Deletes a topic with all its records. This cannot be undone.
+    ///
+    /// # Errors
+    /// `TOPIC_NOT_FOUND`, or as for any call. If the answer was lost, the topic may be deleted: see
+    /// [`ClientError::may_have_happened`].
+    pub async fn delete_topic(self, topic: &str) -> Result<(), ClientError> {
+        let topic = TopicName::new(topic)?;
+        self.client.mark_topic_stale(&topic);
+        let request = v1::DeleteTopicRequest { name: topic.to_string() };
+        let call = self.client.call_any(false, request, |channel, request| async move {
+            cluster_service(channel).delete_topic(request).await
+        });
+        call.await?;
+        Ok(())
+    }
+
+    /// Deletes the records of a partition before an offset, and returns the new log start offset. This cannot
+    /// be undone.
+    ///
+    /// # Errors
+    /// `OFFSET_BEYOND_TAIL`, `PARTITION_NOT_FOUND`, `TOPIC_NOT_FOUND`, or as for any call.
+    pub async fn trim_topic(
+        self,
+        topic: &str,
+        partition: u32,
+        before_offset: u64,
+    ) -> Result<u64, ClientError> {
+        let topic = TopicName::new(topic)?;
+        let request = v1::TrimTopicRequest { topic: topic.to_string(), partition, before_offset };
+        let target = Target { topic: &topic, partition, replica: Replica::Leader };
+        let attempts = self.client.attempts(self.client.deadline());
+        let call =
+            self.client.call_partition(target, true, attempts, request, |channel, request| async move {
+                cluster_service(channel).trim_topic(request).await
+            });
+        Ok(call.await?.log_start_offset)
+    }
+}
