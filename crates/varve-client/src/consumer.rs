@@ -6,6 +6,9 @@ mod reader;
 mod topic_reader;
 
 use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
 
 use futures::Stream;
 use tokio::sync::mpsc;
@@ -30,6 +33,8 @@ use crate::{Client, ClientError};
 /// Partitions that are added to the topic are read from their start. If the topic is deleted and created
 /// again, the consumer returns [`ClientError::TopicRecreated`] once, and then reads the new topic from its
 /// start. If it is not created again within 5 seconds, the consumer ends with `TOPIC_NOT_FOUND`.
+///
+/// A consumer is also a [`Stream`] of the records and errors that [`Consumer::next`] returns.
 #[derive(Debug)]
 pub struct Consumer {
     fetched: mpsc::Receiver<Fetched>,
@@ -71,15 +76,7 @@ impl Consumer {
     /// [`ClientError::TopicRecreated`] all partitions continue. A batch that cannot be decompressed within the
     /// limits, or has a malformed record, is skipped after its error.
     pub async fn next(&mut self) -> Result<Option<ConsumedRecord>, ClientError> {
-        loop {
-            if let Some(record) = self.records.next() {
-                return Ok(Some(record));
-            }
-            match self.next_batch().await? {
-                None => return Ok(None),
-                Some(batch) => self.records = batch.records()?.into_iter(),
-            }
-        }
+        poll_fn(|cx| self.poll_record(cx)).await
     }
 
     /// Like [`Consumer::next`], but returns a whole batch as stored, which is faster. This skips records that
@@ -88,31 +85,39 @@ impl Consumer {
     /// # Errors
     /// As for [`Consumer::next`].
     pub async fn next_batch(&mut self) -> Result<Option<ConsumedBatch>, ClientError> {
+        poll_fn(|cx| self.poll_batch(cx)).await
+    }
+
+    fn poll_record(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<ConsumedRecord>, ClientError>> {
         loop {
-            if self.records_left == Some(0) {
-                self.reader.abort_all();
-                return Ok(None);
+            if let Some(record) = self.records.next() {
+                return Poll::Ready(Ok(Some(record)));
             }
-            if let Some(batch) = self.batches.pop_front() {
-                return Ok(Some(self.cut(batch)));
-            }
-            match self.fetched.recv().await {
-                Some(fetched) => self.batches.extend(fetched?),
-                None => match self.reader.join_next().await {
-                    // The runtime of the reader has ended before it has read everything.
-                    Some(Err(_)) => return Err(ClientError::Closed),
-                    Some(Ok(())) | None => return Ok(None),
-                },
+            match ready!(self.poll_batch(cx))? {
+                None => return Poll::Ready(Ok(None)),
+                Some(batch) => self.records = batch.records()?.into_iter(),
             }
         }
     }
 
-    /// Converts the consumer into a stream of records.
-    pub fn into_stream(self) -> impl Stream<Item = Result<ConsumedRecord, ClientError>> {
-        futures::stream::unfold(self, |mut consumer| async move {
-            let record = consumer.next().await.transpose()?;
-            Some((record, consumer))
-        })
+    fn poll_batch(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<ConsumedBatch>, ClientError>> {
+        loop {
+            if self.records_left == Some(0) {
+                self.reader.abort_all();
+                return Poll::Ready(Ok(None));
+            }
+            if let Some(batch) = self.batches.pop_front() {
+                return Poll::Ready(Ok(Some(self.cut(batch))));
+            }
+            match ready!(self.fetched.poll_recv(cx)) {
+                Some(fetched) => self.batches.extend(fetched?),
+                None => match ready!(self.reader.poll_join_next(cx)) {
+                    // The runtime of the reader has ended before it has read everything.
+                    Some(Err(_)) => return Poll::Ready(Err(ClientError::Closed)),
+                    Some(Ok(())) | None => return Poll::Ready(Ok(None)),
+                },
+            }
+        }
     }
 
     /// Reduces a batch to the number of records still to return.
@@ -123,5 +128,13 @@ impl Consumer {
             *left -= taken;
         }
         batch
+    }
+}
+
+impl Stream for Consumer {
+    type Item = Result<ConsumedRecord, ClientError>;
+
+    fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        self.get_mut().poll_record(cx).map(Result::transpose)
     }
 }

@@ -906,7 +906,7 @@ async fn prefetching_is_bounded() {
             client.consumer(TOPIC).prefetch_responses(1).until_end().build().await.expect("the topic exists");
         let ahead = settled(&client, || cluster.state().batches_sent).await;
         assert!(0 < ahead && ahead <= AHEAD_MAX, "{ahead} MiB were read ahead");
-        let records: Vec<_> = consumer.into_stream().collect().await;
+        let records: Vec<_> = consumer.collect().await;
         assert_eq!(records.len(), BATCHES);
         assert!(records.iter().all(Result::is_ok));
     })
@@ -992,4 +992,16 @@ async fn settled(client: &Client, count: impl Fn() -> usize) -> usize {
         settled = if count() == settled.0 { (settled.0, settled.1 + 1) } else { (count(), 0) };
     }
     settled.0
+}
+
+#[tokio::test]
+async fn a_stream_continues_where_next_has_stopped() {
+    within(async {
+        let (_cluster, client) = filled(1).await;
+        let mut consumer = client.consumer(TOPIC).max_records(25).build().await.expect("the topic exists");
+        consumer.next().await.expect("no error").expect("there is a record");
+        let offsets = consumer.map(|record| record.expect("no error").offset.get());
+        assert_eq!(offsets.collect::<Vec<_>>().await, numbers(1..25));
+    })
+    .await;
 }
