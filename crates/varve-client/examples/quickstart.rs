@@ -15,7 +15,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
 
     let producer = client.producer("greetings").build().await?;
     for value in ["one", "two", "three"] {
-        let delivered = producer.send(ProducerRecord::new(value)).await?.await?;
+        let delivered = producer.send_and_wait(ProducerRecord::new(value)).await?;
         println!("{value} is at offset {:?}", delivered.offset.map(|offset| offset.get()));
     }
 

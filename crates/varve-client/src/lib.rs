@@ -26,7 +26,7 @@
 //! let client = Client::connect("varve://127.0.0.1:8400").await?;
 //! let producer = client.producer("greetings").build().await?;
 //! for value in ["one", "two", "three"] {
-//!     let delivered = producer.send(ProducerRecord::new(value)).await?.await?;
+//!     let delivered = producer.send_and_wait(ProducerRecord::new(value)).await?;
 //!     println!("{value} is at {:?}", delivered.offset);
 //! }
 //! let mut consumer = client.consumer("greetings").until_end().build().await?;

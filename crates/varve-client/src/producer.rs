@@ -134,6 +134,17 @@ impl Producer {
         self.push(&record, &metadata, held)
     }
 
+    /// Sends a record, and waits until it is acknowledged. A task that sends many records is much faster with
+    /// [`Producer::send`], because they then share batches.
+    ///
+    /// If the future is dropped, the record may still be appended.
+    ///
+    /// # Errors
+    /// Those of [`Producer::send`] and of its [`Delivery`].
+    pub async fn send_and_wait(&self, record: ProducerRecord) -> Result<Delivered, ClientError> {
+        self.send(record).await?.await
+    }
+
     /// Adds a record to the batch of its partition. `held` is its share of the bytes in flight.
     fn push(
         &self,

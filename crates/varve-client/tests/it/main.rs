@@ -101,7 +101,7 @@ async fn behind_a_gate(server: SocketAddr, gate: Arc<Semaphore>) -> SocketAddr {
 
 /// Sends a record, and waits for its acknowledgement.
 async fn deliver(producer: &Producer, record: ProducerRecord) -> Result<Delivered, ClientError> {
-    producer.send(record).await?.await
+    producer.send_and_wait(record).await
 }
 
 /// Appends the record "x" with a new producer.
