@@ -80,6 +80,6 @@ pub use producer::{
 };
 pub use read_ahead::READ_AHEAD_BYTES_MAX;
 pub use resolver::{Lookup, SystemLookup};
-pub use varve_tls::{ClientTls, ClientTlsSettings, TlsError, TlsFiles};
+pub use varve_tls::{ClientTls, ClientTlsSettings, TlsError, TlsFiles, rustls};
 pub use varve_types as types;
 pub use varve_types::partition_of_key;

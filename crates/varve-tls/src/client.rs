@@ -1,13 +1,13 @@
 //! The client side of TLS.
 
-use crate::files::{TlsFiles, certified_key};
+use crate::files::{TlsFiles, certified_key, parse_certificates, parse_certified_key, root_store, roots};
 use crate::server::client_config;
-use crate::{CLIENT_READ_BYTES, HandshakeError, Prefixed, TlsError, buffered};
+use crate::{Alpn, CLIENT_READ_BYTES, HandshakeError, Prefixed, TlsError, buffered};
 use bytes::Bytes;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use std::fmt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, PoisonError, RwLock};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, BufReader};
 use tokio_rustls::TlsConnector;
@@ -24,13 +24,23 @@ pub struct ClientTlsSettings {
 
 /// The client side of TLS. Clones share the configuration.
 #[derive(Clone)]
-pub struct ClientTls(Arc<Shared>);
+pub struct ClientTls {
+    shared: Arc<Shared>,
+    server_name: Option<String>,
+}
 
 struct Shared {
-    settings: ClientTlsSettings,
-    /// Whether the client has no certificate.
-    is_anonymous: bool,
+    source: Source,
     config: RwLock<Arc<ClientConfig>>,
+}
+
+/// Where the configuration comes from.
+#[derive(Debug)]
+enum Source {
+    Files(TlsFiles),
+    /// The file of the CAs, for a client without a certificate.
+    CaFile(PathBuf),
+    Memory,
 }
 
 impl ClientTls {
@@ -39,8 +49,8 @@ impl ClientTls {
     /// # Errors
     /// The first invalid file.
     pub fn open(settings: ClientTlsSettings) -> Result<Self, TlsError> {
-        let config = RwLock::new(read(&settings.files, false)?);
-        Ok(Self(Arc::new(Shared { settings, is_anonymous: false, config })))
+        let config = read(&settings.files)?;
+        Ok(Self::new(Source::Files(settings.files), config, settings.server_name))
     }
 
     /// Creates a client without a certificate that trusts these CAs. Blocks.
@@ -48,19 +58,53 @@ impl ClientTls {
     /// # Errors
     /// If the file is invalid.
     pub fn anonymous(ca: PathBuf, server_name: Option<String>) -> Result<Self, TlsError> {
-        let files = TlsFiles { cert: PathBuf::new(), key: PathBuf::new(), ca };
-        let config = RwLock::new(read(&files, true)?);
-        let settings = ClientTlsSettings { files, server_name };
-        Ok(Self(Arc::new(Shared { settings, is_anonymous: true, config })))
+        let config = read_anonymous(&ca)?;
+        Ok(Self::new(Source::CaFile(ca), config, server_name))
     }
 
-    /// Reloads the files for new connections. Blocks.
+    /// Creates a client from the trusted CAs, its certificate and its private key, all in PEM.
+    ///
+    /// # Errors
+    /// If one of them is invalid. The error names it as `<ca>`, `<cert>` or `<key>`.
+    pub fn from_pem(ca: &[u8], cert: &[u8], key: &[u8]) -> Result<Self, TlsError> {
+        let ca_name = Path::new("<ca>");
+        let cert_name = Path::new("<cert>");
+        let chain = parse_certificates(cert_name, cert)?;
+        let certificate = parse_certified_key(cert_name, chain, Path::new("<key>"), key)?;
+        let roots = root_store(ca_name, &parse_certificates(ca_name, ca)?)?;
+        let config = client_config(Some(&certificate), ca_name, roots, &[])?;
+        Ok(Self::new(Source::Memory, config, None))
+    }
+
+    /// Creates a client with a configuration of rustls, for example with a key in hardware. Its application protocols
+    /// are replaced by HTTP/2.
+    #[must_use]
+    pub fn from_config(mut config: ClientConfig) -> Self {
+        config.alpn_protocols = vec![Alpn::HTTP2.to_vec()];
+        Self::new(Source::Memory, Arc::new(config), None)
+    }
+
+    fn new(source: Source, config: Arc<ClientConfig>, server_name: Option<String>) -> Self {
+        Self { shared: Arc::new(Shared { source, config: RwLock::new(config) }), server_name }
+    }
+
+    /// Sets the expected name in server certificates, if it differs from the address.
+    #[must_use]
+    pub fn with_server_name(self, name: impl Into<String>) -> Self {
+        Self { server_name: Some(name.into()), ..self }
+    }
+
+    /// Reloads the files for new connections, if the client was created from files. Blocks.
     ///
     /// # Errors
     /// The first invalid file. The configuration is then unchanged.
     pub fn reload(&self) -> Result<(), TlsError> {
-        let config = read(&self.0.settings.files, self.0.is_anonymous)?;
-        *self.0.config.write().unwrap_or_else(PoisonError::into_inner) = config;
+        let config = match &self.shared.source {
+            Source::Files(files) => read(files)?,
+            Source::CaFile(ca) => read_anonymous(ca)?,
+            Source::Memory => return Ok(()),
+        };
+        *self.shared.config.write().unwrap_or_else(PoisonError::into_inner) = config;
         Ok(())
     }
 
@@ -78,24 +122,31 @@ impl ClientTls {
     where
         S: AsyncRead + AsyncWrite + Send + Unpin,
     {
-        let name = match &self.0.settings.server_name {
+        let name = match &self.server_name {
             Some(name) => parse(name)?,
             None => server_name(host_port)?,
         };
-        let config = Arc::clone(&self.0.config.read().unwrap_or_else(PoisonError::into_inner));
+        let config = Arc::clone(&self.shared.config.read().unwrap_or_else(PoisonError::into_inner));
         connect(config, name, stream).await
     }
 }
 
 impl fmt::Debug for ClientTls {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ClientTls").field("settings", &self.0.settings).finish_non_exhaustive()
+        f.debug_struct("ClientTls")
+            .field("source", &self.shared.source)
+            .field("server_name", &self.server_name)
+            .finish_non_exhaustive()
     }
 }
 
-fn read(files: &TlsFiles, is_anonymous: bool) -> Result<Arc<ClientConfig>, TlsError> {
-    let certificate = if is_anonymous { None } else { Some(certified_key(&files.cert, &files.key)?) };
-    client_config(certificate.as_ref(), &files.ca, &[])
+fn read(files: &TlsFiles) -> Result<Arc<ClientConfig>, TlsError> {
+    let certificate = certified_key(&files.cert, &files.key)?;
+    client_config(Some(&certificate), &files.ca, roots(&files.ca)?, &[])
+}
+
+fn read_anonymous(ca: &Path) -> Result<Arc<ClientConfig>, TlsError> {
+    client_config(None, ca, roots(ca)?, &[])
 }
 
 /// The host in `host:port`, as a server name.

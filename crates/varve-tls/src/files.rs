@@ -59,9 +59,18 @@ pub(crate) fn read(file: &Path) -> Result<Zeroizing<Vec<u8>>, TlsError> {
 /// Loads a certificate with its chain and key.
 pub(crate) fn certified_key(cert: &Path, key: &Path) -> Result<Arc<CertifiedKey>, TlsError> {
     let chain = certificates(cert)?;
-    let bytes = read_key(key)?;
+    parse_certified_key(cert, chain, key, &read_key(key)?)
+}
+
+/// Like [`certified_key`], for a chain and a key in PEM that were already read. The paths are for errors.
+pub(crate) fn parse_certified_key(
+    cert: &Path,
+    chain: Vec<CertificateDer<'static>>,
+    key: &Path,
+    key_pem: &[u8],
+) -> Result<Arc<CertifiedKey>, TlsError> {
     let private =
-        PrivateKeyDer::from_pem_slice(&bytes).map_err(|error| pem_error(key, "private key", &error))?;
+        PrivateKeyDer::from_pem_slice(key_pem).map_err(|error| pem_error(key, "private key", &error))?;
     let unusable =
         |error: rustls::Error| TlsError::Unusable { file: key.to_owned(), reason: error.to_string() };
     let signer = ring::default_provider().key_provider.load_private_key(private).map_err(unusable)?;
@@ -152,8 +161,12 @@ pub(crate) fn load_revocation_lists(
 }
 
 pub(crate) fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let bytes = read(file)?;
-    let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&bytes).collect();
+    parse_certificates(file, &read(file)?)
+}
+
+/// Like [`certificates`], for PEM that was already read. The path is for errors.
+pub(crate) fn parse_certificates(file: &Path, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
     at_least_one(file, "certificate", certificates)
 }
 

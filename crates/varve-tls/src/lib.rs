@@ -20,6 +20,7 @@ pub use client::{ClientTls, ClientTlsSettings};
 pub use error::{HandshakeError, TlsError};
 pub use files::{TLS_FILE_BYTES_MAX, TlsFiles};
 pub use prefixed::Prefixed;
+pub use rustls;
 pub use server::{Accepted, Alpn, ServerTls, ServerTlsSettings, TlsVersion};
 pub use tokio_rustls::TlsStream;
 pub use verify::VerifiedCertificate;

@@ -315,7 +315,7 @@ impl State {
         server_config.send_tls13_tickets = 0;
         let peer_config =
             peer_config(&peer_certificate, &peer_verifier).map_err(|error| unusable(&peer.cert, &error))?;
-        let client_config = client_config(Some(&peer_certificate), &server.ca, &lists)?;
+        let client_config = client_config(Some(&peer_certificate), &server.ca, roots(&server.ca)?, &lists)?;
         Ok(Self {
             generation,
             server_config: Arc::new(server_config),
@@ -384,12 +384,13 @@ fn peer_config(
 pub(crate) fn client_config(
     certificate: Option<&Arc<CertifiedKey>>,
     ca: &Path,
+    roots: Arc<RootCertStore>,
     lists: &[CertificateRevocationListDer<'static>],
 ) -> Result<Arc<ClientConfig>, TlsError> {
     let unusable =
         |reason: &dyn fmt::Display| TlsError::Unusable { file: ca.to_owned(), reason: reason.to_string() };
     let provider = Arc::new(ring::default_provider());
-    let verifier = WebPkiServerVerifier::builder_with_provider(roots(ca)?, Arc::clone(&provider))
+    let verifier = WebPkiServerVerifier::builder_with_provider(roots, Arc::clone(&provider))
         .with_crls(lists.iter().cloned())
         .allow_unknown_revocation_status()
         .enforce_revocation_expiration()

@@ -6,7 +6,10 @@ use tokio::io::AsyncReadExt;
 use tokio::net::TcpListener;
 use varve_api::v1::ReadConsistency;
 use varve_cert::testing::{EXPIRED, NEW};
-use varve_client::{Client, ClientBuilder, PickLeader, TlsProblem};
+use varve_client::rustls::pki_types::pem::PemObject;
+use varve_client::rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use varve_client::rustls::{ClientConfig, RootCertStore, crypto};
+use varve_client::{Client, ClientBuilder, ClientTls, PickLeader, TlsProblem};
 use varve_types::Reason;
 
 use crate::fake::{FakeCluster, TOPIC};
@@ -238,6 +241,50 @@ async fn new_connections_use_reloaded_files() {
         old.replace_client(&new);
         let _front = TlsFront::start_at(addr, new.server(&["127.0.0.1"], NEW), cluster.addrs[0]).await;
         client.unstable().servers().await.expect("the handshake succeeds again");
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn connects_with_certificates_in_memory() {
+    within(async {
+        let pki = Pki::new();
+        let cluster = FakeCluster::start(1, 1).await;
+        let front = TlsFront::start(pki.server(&["varve.example"], NEW), cluster.addrs[0]).await;
+        let files = pki.client(&pki).files;
+        let [ca, cert, key] =
+            [files.ca, files.cert, files.key].map(|file| std::fs::read(file).expect("it exists"));
+
+        let error = ClientTls::from_pem(&ca, &cert, &cert).expect_err("the key is missing");
+        assert!(error.to_string().starts_with("<key> contains no private key"), "{error}");
+
+        let tls = ClientTls::from_pem(&ca, &cert, &key).expect("all are valid");
+        refused(Client::builder().tls(tls.clone()), front.addr, TlsProblem::ServerUntrusted).await;
+        let builder = Client::builder().tls(tls.with_server_name("varve.example"));
+        append(&builder.connect(&front.addr.to_string()).await.expect("the name matches")).await;
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn connects_with_a_configuration_of_rustls() {
+    within(async {
+        let pki = Pki::new();
+        let cluster = FakeCluster::start(1, 1).await;
+        let front = TlsFront::start(pki.server(&["127.0.0.1"], NEW), cluster.addrs[0]).await;
+        let files = pki.client(&pki).files;
+        let mut roots = RootCertStore::empty();
+        roots.add(CertificateDer::from_pem_file(files.ca).expect("valid PEM")).expect("a valid CA");
+        let cert = CertificateDer::from_pem_file(files.cert).expect("valid PEM");
+        let key = PrivateKeyDer::from_pem_file(files.key).expect("valid PEM");
+        let config = ClientConfig::builder_with_provider(Arc::new(crypto::ring::default_provider()))
+            .with_safe_default_protocol_versions()
+            .expect("the provider supports them")
+            .with_root_certificates(roots)
+            .with_client_auth_cert(vec![cert], key)
+            .expect("the key matches");
+        let builder = Client::builder().tls(ClientTls::from_config(config));
+        append(&builder.connect(&front.addr.to_string()).await.expect("the handshake succeeds")).await;
     })
     .await;
 }
