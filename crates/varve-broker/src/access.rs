@@ -13,7 +13,6 @@ use varve_telemetry::{BoundCounter, Counter, KeyValue, Telemetry, TraceContext, 
 use varve_types::{ApiError, Reason, TopicName, meta};
 
 use crate::error::invalid;
-use crate::topics::ProducerOwner;
 
 /// The caller of a request, and how the request may be served. A clone is cheap.
 #[derive(Clone, Debug)]
@@ -92,6 +91,15 @@ impl AccessControl {
 
 fn decision_labels(decision: &'static str, action: Action) -> [KeyValue; 2] {
     [KeyValue::new("decision", decision), KeyValue::new("action", action.as_str())]
+}
+
+/// The subject that will own a named producer.
+#[derive(Clone, Debug)]
+pub struct ProducerOwner {
+    /// Its name.
+    pub subject: Arc<str>,
+    /// Whether it may replace another owner.
+    pub take_over: bool,
 }
 
 impl RequestContext {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use futures::{StreamExt, stream};
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::timeout;
 use varve_authz::Object;
 use varve_controller::{Command, MetadataError, Node, Placement, Response};
 use varve_replica::{Consistency, Partition, Progress, RaftGroupError, RaftMembers, ReadError};
@@ -19,15 +19,12 @@ use crate::error::{group_error, metadata_error, node_not_found, timed_out, unexp
 use crate::fetch::refresh_high_watermark;
 use crate::forward::{PeerRequest, ReplicaReport, ReplicaSize};
 use crate::limits::{CHANGE_TIMEOUT, REPORT_TIMEOUT, REPORTS_AT_ONCE, TRANSFER_TIMEOUT};
+use crate::local_topics::{Replica, Topic, TopicPartition};
 use crate::replicas::{serves_clients, transfer_if_fit};
 use crate::route::{Route, Router};
-use crate::topics::{Replica, Topic, TopicPartition};
 
 /// Longest wait until a node that was asked to lead does so, or until a leader has confirmed that it leads.
 const LEAD_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// Longest wait for the answers of the nodes that may lead a partition. Clients ask again if none of them does.
-const LEADER_ANSWER_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// A partition as this node knows it, or as its leader has described it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -232,7 +229,7 @@ impl Broker {
     /// Continues a partition with the replica on this node alone.
     pub(crate) async fn recover_local(&self, partition: PartitionId) -> Result<NodeId, ApiError> {
         let this = self.view.this();
-        let replica = || match self.topics.partition(partition)?.replica() {
+        let replica = || match self.topics.local.partition(partition)?.replica() {
             Replica::Open(replica) => Some(replica.clone()),
             Replica::Failed(_) | Replica::Elsewhere => None,
         };
@@ -290,7 +287,7 @@ impl Broker {
         if node != self.view.this() {
             return self.forwarder.describe_replica(node, partition).await;
         }
-        Some(ReplicaReport::of(node, self.topics.partition(partition)?.replica()))
+        Some(ReplicaReport::of(node, self.topics.local.partition(partition)?.replica()))
     }
 
     /// The controller's leader. Fails if that is another node, and the request may not be forwarded.
@@ -312,7 +309,7 @@ impl Broker {
         partition: PartitionId,
         to: Option<NodeId>,
     ) -> Result<NodeId, ApiError> {
-        let target = self.topics.partition(partition);
+        let target = self.topics.local.partition(partition);
         let replica = match target.as_ref().map(TopicPartition::replica) {
             _ if partition == PartitionId::CONTROLLER => self.view.metadata.partition(),
             Some(Replica::Open(replica)) => replica,
@@ -386,7 +383,7 @@ impl Broker {
     /// Transfers all leadership of this node to other nodes before it stops. Returns when each transfer has succeeded
     /// or failed.
     pub async fn hand_over_leadership(&self) {
-        let partitions = self.topics.open_replicas().into_iter().map(|(_, replica)| replica);
+        let partitions = self.topics.local.open_replicas().into_iter().map(|(_, replica)| replica);
         let replicas = partitions.chain([self.view.metadata.partition().clone()]);
         let led = replicas.filter(|replica| replica.progress().leader == Some(self.view.this()));
         let led: Vec<Partition> = led.collect();
@@ -442,45 +439,6 @@ impl Broker {
             partition.leader = leaders.get(&id).copied();
         }
         described
-    }
-
-    /// Asks the other nodes with replicas of these partitions which of them they lead, and returns the leaders that
-    /// answer. Without a replica, this node only knows the last leader that was reported to the controller. If gossip
-    /// reports that one as failed, it may work nevertheless, or the report of a new leader may not be committed yet.
-    pub(crate) async fn ask_for_leaders(
-        &self,
-        partitions: &[PartitionId],
-    ) -> BTreeMap<PartitionId, (NodeId, Term)> {
-        let state = self.view.state();
-        let this = self.view.this();
-        let mut by_node: BTreeMap<NodeId, Vec<PartitionId>> = BTreeMap::new();
-        for id in partitions {
-            let hosting = state.placement(*id).into_iter().flat_map(|placement| placement.hosting());
-            for node in hosting.filter(|node| *node != this) {
-                by_node.entry(node).or_default().push(*id);
-            }
-        }
-        let requests = stream::iter(by_node).map(|(node, partitions)| async move {
-            let request = PeerRequest::DescribeReplicas { partitions: partitions.clone() };
-            let reports: Vec<ReplicaReport> = self.forwarder.try_read(node, &request).await?;
-            Some((node, partitions, reports))
-        });
-        let mut answers = requests.buffer_unordered(REPORTS_AT_ONCE);
-        let mut leaders: BTreeMap<PartitionId, (NodeId, Term)> = BTreeMap::new();
-        let deadline = Instant::now() + LEADER_ANSWER_TIMEOUT;
-        while leaders.len() < partitions.len()
-            && let Ok(Some(answer)) = timeout_at(deadline, answers.next()).await
-        {
-            let Some((node, partitions, reports)) = answer else { continue };
-            for (id, report) in partitions.into_iter().zip(reports) {
-                let Some(term) = report.leads else { continue };
-                // A former leader may not know yet that there is a new one.
-                if leaders.get(&id).is_none_or(|(_, known)| *known < term) {
-                    leaders.insert(id, (node, term));
-                }
-            }
-        }
-        leaders
     }
 
     /// The leader of a partition and its term, as this node knows them; `None` while there is no leader.
@@ -726,32 +684,6 @@ impl PartitionDescription {
         if report.has_failed {
             self.failed.insert(node);
         }
-    }
-}
-
-impl ReplicaReport {
-    /// The report about the replica of the node `this`.
-    pub(crate) fn of(this: NodeId, replica: &Replica) -> Self {
-        let replica = match replica {
-            Replica::Open(replica) => replica,
-            Replica::Failed(error) => {
-                return Self { has_failed: true, is_damaged: error.is_damage(), ..Self::default() };
-            }
-            Replica::Elsewhere => return Self::default(),
-        };
-        let status = replica.status();
-        let progress = status.progress;
-        let size_bytes = status.size_bytes;
-        let size = ReplicaSize {
-            log_start_offset: progress.log_start_offset,
-            high_watermark: progress.high_watermark,
-            size_bytes,
-        };
-        let votes = replica.participates().then(|| replica.is_voter());
-        let leads = (progress.leader == Some(this)).then_some(progress.term);
-        let is_damaged = status.damage.is_some();
-        let last = status.last.map(|last| (last.term, last.index));
-        Self { size: Some(size), has_failed: is_damaged, is_damaged, votes, leads, last }
     }
 }
 

@@ -5,23 +5,25 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use tokio::task::JoinSet;
-use tokio_util::sync::CancellationToken;
 use varve_env::Env;
 use varve_net::PeerClient;
 use varve_replica::{Peers, RaftTiming};
 use varve_storage::Storage;
-use varve_types::{ApiError, Reason};
 
 use crate::cluster::{ClusterClient, ClusterView, ServerList};
 use crate::cpu_pool::CpuPool;
 use crate::forward::Forwarder;
-use crate::groups::{Coordinator, GroupMetrics, PatternCache, ShardContext, measure_groups};
+use crate::groups::{
+    Coordinator, GroupMetrics, PatternCache, ShardContext, ShardState, measure_groups, shard_log_settings,
+};
 use crate::health::NodeHealth;
 use crate::limits::CONSUME_BUDGET_BYTES;
+use crate::local_topics::{ReplicaChanges, TopicDefaults};
 use crate::memory_budget::MemoryBudget;
 use crate::metrics::OpenStreams;
-use crate::replicas::{self, FollowerLags, Reconciler, ReplicaChanges, ReplicaStore};
-use crate::topics::{ProducerIds, TopicDefaults, Topics};
+use crate::replicas::{self, FollowerLags, Reconciler, ReplicaStore, ShardOpener};
+use crate::shutdown::Shutdown;
+use crate::topics::{ProducerIds, Topics};
 use crate::users::Users;
 
 /// The node's topics and its part in the cluster, for front ends of any protocol. It is shared as an `Arc`.
@@ -112,8 +114,9 @@ impl Broker {
             timing: config.timing,
             view: view.clone(),
             forwarder: forwarder.clone(),
+            group_shards: ShardOpener::new::<ShardState>(shard_log_settings()),
         };
-        let reconciler = Reconciler::new(store, config.topic_defaults, changes.clone());
+        let reconciler = Reconciler::new(store, config.topic_defaults.clone(), changes.clone());
         let (topics, reconciling) = reconciler.start().await;
         tasks.spawn(reconciling.boxed());
         let managing =
@@ -149,7 +152,7 @@ impl Broker {
             cpu_pool: CpuPool::new(env.blocking),
             users: Users::new(env.clone(), view.clone()),
             env,
-            topics,
+            topics: Topics::new(view.clone(), config.topic_defaults, topics),
             servers,
             producer_ids: ProducerIds::new(view.clone()),
             view,
@@ -181,37 +184,8 @@ impl Broker {
 
     /// Stops this node's replicas of all Raft groups, that of the controller last.
     pub async fn stop(&self) {
-        let replicas = self.topics.open_replicas();
+        let replicas = self.topics.local.open_replicas();
         drop(futures::future::join_all(replicas.iter().map(|(_, replica)| replica.stop())).await);
         self.view.metadata.stop().await;
-    }
-}
-
-/// Notifies requests in progress that the node is about to stop. A clone is another handle.
-#[derive(Clone, Debug, Default)]
-pub struct Shutdown(CancellationToken);
-
-impl Shutdown {
-    /// Signals that the node is about to stop.
-    pub fn begin(&self) {
-        self.0.cancel();
-    }
-
-    /// Whether the node is about to stop.
-    #[must_use]
-    pub fn has_begun(&self) -> bool {
-        self.0.is_cancelled()
-    }
-
-    /// Returns once the node is about to stop.
-    pub async fn begun(&self) {
-        self.0.cancelled().await;
-    }
-
-    /// The error for requests that end because the node stops.
-    #[must_use]
-    pub fn error() -> ApiError {
-        let message = "this server is stopping: use another one, or try again when it is back";
-        ApiError::new(Reason::ShuttingDown, message)
     }
 }

@@ -14,8 +14,8 @@ use crate::broker::Broker;
 use crate::forward::PeerRequest;
 use crate::groups::ShardUsage;
 use crate::limits::REPORTS_AT_ONCE;
+use crate::local_topics::Replica;
 use crate::replicas::{FollowerLag, follower_lags};
-use crate::topics::Replica;
 
 /// Problems and warnings that are listed, of each kind.
 const LISTED_MAX: usize = 100;
@@ -124,7 +124,7 @@ impl Broker {
     /// The part of this node's health that only the node itself can report.
     pub(crate) async fn node_report(&self) -> NodeReport {
         let alive = self.view.alive();
-        let lags = follower_lags(&self.env, &self.view, &self.topics).await;
+        let lags = follower_lags(&self.env, &self.view, &self.topics.local).await;
         // A failed node is a problem of its own.
         let lagging = lags.into_iter().filter(|lag| alive.contains(&lag.follower) && is_lagging(lag));
         let (lagging_replicas, lagging) = count_and_list(lagging);

@@ -34,9 +34,9 @@ use crate::error::overloaded;
 use crate::forward::{LogEnd, LogRange, PeerRequest, RemoteReplica};
 pub use crate::forward::{OutOfRange, ReadStart, Tail};
 use crate::limits::{FRESHNESS_TIMEOUT, READ_MEMORY_TIMEOUT, RECORD_OVERHEAD_BYTES, UNPACKED_BYTES_MAX};
+use crate::local_topics::TopicPartition;
 use crate::memory_budget::{ClientBudget, MemoryPermit};
 use crate::route::{Route, Router};
-use crate::topics::TopicPartition;
 
 /// Pause before the leader is asked whether a read with `until_time` has ended. Meanwhile the read gets records that
 /// were being committed.
@@ -426,7 +426,7 @@ impl Broker {
     async fn leader_log_end(&self, ctx: &RequestContext, target: &TopicPartition) -> Option<LogEnd> {
         let partition = target.id()?;
         // The partition may have moved since the read began.
-        let target = self.topics.partition(partition)?;
+        let target = self.topics.local.partition(partition)?;
         // Even if the read itself may not be forwarded.
         let ctx = RequestContext { may_forward: true, ..ctx.clone() };
         let leader = Router::new(self, &ctx, &target).leader().await.ok()?;
@@ -760,7 +760,7 @@ mod tests {
         batch.push(Timestamp::new(0), None, Some(&vec![0; VALUE_BYTES]), &[]).unwrap();
         let batch = batch.build().unwrap();
         within(broker.produce(&ctx, &target, Produce { batch, ..produce(b"", Acks::Quorum) })).await.unwrap();
-        let (target, replica) = broker.topics.open_replicas().remove(0);
+        let (target, replica) = broker.topics.local.open_replicas().remove(0);
         let disk = &cluster.disks[&broker.view.this()];
         until("the batch is no longer cached", async || {
             cluster.storages[&broker.view.this()].tick();

@@ -22,12 +22,10 @@ use varve_telemetry::TraceContext;
 use varve_types::{ApiError, Batch, Index, NodeId, Offset, PartitionId, Reason, Term, Timestamp};
 
 use crate::error::timed_out;
-use crate::groups::{GroupAnswer, GroupRequest};
 use crate::limits::{
-    CHANGE_TIMEOUT, FRESHNESS_TIMEOUT, GROUP_POLL_MAX, PEER_POLL_MAX, REPORT_TIMEOUT,
-    STREAM_PIECE_BYTES_SMALL,
+    CHANGE_TIMEOUT, FRESHNESS_TIMEOUT, PEER_POLL_MAX, REPORT_TIMEOUT, STREAM_PIECE_BYTES_SMALL,
 };
-use crate::topics::TopicPartition;
+use crate::local_topics::{Replica, TopicPartition};
 
 /// Longest wait for an answer to a read that does not wait for new records.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
@@ -35,10 +33,11 @@ const READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// Longest wait for batches. The largest ones take half a minute over a link with 2 Mbit/s.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A request to another node. Partition 0 is the controller's group.
+/// A request to another node. Partition 0 is the controller's group. `G` is the request for a consumer group, which
+/// only its sender and `peer_service` have to know.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum PeerRequest {
+pub(crate) enum PeerRequest<G = ()> {
     /// Append the batch in the body. The answer is [`Produced`].
     Produce {
         partition: PartitionId,
@@ -66,8 +65,8 @@ pub(crate) enum PeerRequest {
     DescribeReplicas { partitions: Vec<PartitionId> },
     /// Check whether the receiver can send heartbeats and entries to a node. The answer is a `bool`.
     CanReach { node: NodeId },
-    /// Serve a request for a consumer group, on the leader of its shard. The answer is a [`GroupAnswer`].
-    Group { shard: PartitionId, group: Arc<str>, request: GroupRequest },
+    /// Serve a request for a consumer group, on the leader of its shard. The answer is a `GroupAnswer`.
+    Group { shard: PartitionId, group: Arc<str>, request: G },
     /// Compare these committed offsets with the logs of their partitions, which the receiver leads. The answer is an
     /// `Option` of a position for each.
     Positions { partitions: Vec<(PartitionId, Option<Offset>)> },
@@ -189,6 +188,32 @@ pub(crate) struct ReplicaReport {
     pub(crate) last: Option<(Term, Index)>,
 }
 
+impl ReplicaReport {
+    /// The report about the replica of the node `this`.
+    pub(crate) fn of(this: NodeId, replica: &Replica) -> Self {
+        let replica = match replica {
+            Replica::Open(replica) => replica,
+            Replica::Failed(error) => {
+                return Self { has_failed: true, is_damaged: error.is_damage(), ..Self::default() };
+            }
+            Replica::Elsewhere => return Self::default(),
+        };
+        let status = replica.status();
+        let progress = status.progress;
+        let size_bytes = status.size_bytes;
+        let size = ReplicaSize {
+            log_start_offset: progress.log_start_offset,
+            high_watermark: progress.high_watermark,
+            size_bytes,
+        };
+        let votes = replica.participates().then(|| replica.is_voter());
+        let leads = (progress.leader == Some(this)).then_some(progress.term);
+        let is_damaged = status.damage.is_some();
+        let last = status.last.map(|last| (last.term, last.index));
+        Self { size: Some(size), has_failed: is_damaged, is_damaged, votes, leads, last }
+    }
+}
+
 /// A replica's records and size on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaSize {
@@ -264,7 +289,7 @@ impl Forwarder {
         target: &TopicPartition,
         produce: &Produce,
     ) -> Result<ProduceAnswer, ApiError> {
-        let request = PeerRequest::Produce {
+        let request: PeerRequest = PeerRequest::Produce {
             partition: target.id().unwrap_or_default(),
             expected_offset: produce.expected_offset,
             acks: produce.acks,
@@ -284,11 +309,12 @@ impl Forwarder {
         self.change_within(CHANGE_TIMEOUT, node, request).await
     }
 
-    async fn change_within<T: DeserializeOwned>(
+    /// As [`Forwarder::change`], with another time limit.
+    pub(crate) async fn change_within<T: DeserializeOwned>(
         &self,
         time_max: Duration,
         node: NodeId,
-        request: &PeerRequest,
+        request: &PeerRequest<impl Serialize>,
     ) -> Result<T, ApiError> {
         let call = self.client.call(node.get(), PeerLane::Other, Bytes::from(encode_head(request)).into());
         match timeout(time_max, call).await {
@@ -296,22 +322,6 @@ impl Forwarder {
             Ok(Err(error)) => Err(unknown_if_arrived(&error)),
             Err(_) => Err(timed_out(format!("node {node}"), time_max)),
         }
-    }
-
-    /// Sends a request for a consumer group to the leader of its shard.
-    pub(crate) async fn ask_shard(
-        &self,
-        node: NodeId,
-        shard: PartitionId,
-        group: &Arc<str>,
-        request: GroupRequest,
-    ) -> Result<GroupAnswer, ApiError> {
-        let time_max = match request {
-            GroupRequest::Heartbeat { .. } => GROUP_POLL_MAX + CHANGE_TIMEOUT,
-            _ => CHANGE_TIMEOUT,
-        };
-        let request = PeerRequest::Group { shard, group: Arc::clone(group), request };
-        self.change_within(time_max, node, &request).await
     }
 
     /// Reads from another node.
@@ -697,7 +707,8 @@ mod tests {
 
     #[test]
     fn messages_survive_a_round_trip() {
-        let request = PeerRequest::Trim { partition: PartitionId::new(7), before: Offset::new(9) };
+        let request: PeerRequest =
+            PeerRequest::Trim { partition: PartitionId::new(7), before: Offset::new(9) };
         let message = [encode_head(&request), b"body".to_vec()].concat();
         let (decoded, body) = decode::<PeerRequest>(message.clone().into()).unwrap();
         assert!(matches!(decoded, PeerRequest::Trim { partition, before }

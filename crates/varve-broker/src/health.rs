@@ -9,8 +9,7 @@ use varve_replica::Partition;
 
 use crate::cluster::{ClusterView, next_change};
 use crate::limits::CHECK_INTERVAL;
-use crate::replicas::{ReplicaChanges, has_other_voters};
-use crate::topics::{Replica, Topics};
+use crate::local_topics::{LocalTopics, Replica, ReplicaChanges, has_other_voters};
 
 /// How long the node may know no leader before the check fails. Elections take less.
 const LEADERLESS_MAX: Duration = Duration::from_secs(3);
@@ -181,11 +180,11 @@ impl NodeHealth {
     }
 
     /// Keeps the checks of the leaders, disk and replicas of this node up to date. Never returns.
-    pub(crate) async fn run(self, view: ClusterView, topics: Topics, changes: ReplicaChanges) {
+    pub(crate) async fn run(self, view: ClusterView, topics: LocalTopics, changes: ReplicaChanges) {
         tokio::join!(self.check_node(view, topics.clone()), self.check_replicas(topics, changes));
     }
 
-    async fn check_node(&self, view: ClusterView, topics: Topics) {
+    async fn check_node(&self, view: ClusterView, topics: LocalTopics) {
         let mut ticks = interval(CHECK_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut last_led = Instant::now();
@@ -202,7 +201,7 @@ impl NodeHealth {
         }
     }
 
-    async fn check_replicas(&self, topics: Topics, mut changes: ReplicaChanges) {
+    async fn check_replicas(&self, topics: LocalTopics, mut changes: ReplicaChanges) {
         let mut published = topics.follow();
         loop {
             published.borrow_and_update();
@@ -224,14 +223,14 @@ impl NodeHealth {
 ///
 /// The leader of the controller alone is not decisive, because partitions continue without it. The check `started`
 /// requires it after a restart.
-fn knows_leader(view: &ClusterView, topics: &Topics) -> bool {
+fn knows_leader(view: &ClusterView, topics: &LocalTopics) -> bool {
     let is_led = |replica: &Partition| replica.progress().leader.is_some() && has_other_voters(replica);
     view.controller_leader().is_some()
         || topics.all().values().any(|topic| topic.open_replicas().any(|(_, replica)| is_led(replica)))
 }
 
 /// How many replicas could not be opened, and how many are damaged.
-fn count_faulty(topics: &Topics) -> (usize, usize) {
+fn count_faulty(topics: &LocalTopics) -> (usize, usize) {
     let mut unopened = 0;
     let mut damaged = 0;
     for topic in topics.all().values() {
@@ -300,7 +299,7 @@ mod tests {
         let broker = cluster.any();
         within(broker.view.metadata.stop()).await;
         assert_eq!(broker.view.controller_leader(), None);
-        let is_connected = || knows_leader(&broker.view, &broker.topics);
+        let is_connected = || knows_leader(&broker.view, &broker.topics.local);
         until("the partition has a leader", async || is_connected().then_some(())).await;
         cluster.network.isolate(broker.view.this());
         until("the node is cut off", async || (!is_connected()).then_some(())).await;
@@ -311,10 +310,10 @@ mod tests {
         let cluster = TestCluster::start(1).await;
         cluster.create_topic("events", 1).await;
         let broker = cluster.any();
-        assert!(knows_leader(&broker.view, &broker.topics), "it leads the controller");
+        assert!(knows_leader(&broker.view, &broker.topics.local), "it leads the controller");
         within(broker.view.metadata.stop()).await;
         let leads = async || broker.reachable_leaders().contains(&broker.view.this()).then_some(());
         until("the node leads the partition", leads).await;
-        assert!(!knows_leader(&broker.view, &broker.topics));
+        assert!(!knows_leader(&broker.view, &broker.topics.local));
     }
 }

@@ -14,17 +14,19 @@ use varve_storage::BoundedRead;
 use varve_telemetry::TraceContext;
 use varve_types::{ApiError, Batch, NodeId, Offset, PartitionId, Reason};
 
-use crate::broker::{Broker, Shutdown};
+use crate::broker::Broker;
 use crate::fetch::{ReadMemory, begin_read, log_end, tail};
 use crate::forward::{
     BatchHead, BeginReadAnswer, FetchAnswer, LogRange, PeerRequest, ReadStart, ReplicaReport, decode,
     encode_head,
 };
+use crate::groups::GroupRequest;
 use crate::limits::{PEER_FETCH_BUDGET_BYTES, PEER_POLL_MAX, STREAM_PIECE_BYTES_MAX};
+use crate::local_topics::{Replica, TopicPartition};
 use crate::memory_budget::{Client, ClientBudget, MemoryBudget, MemoryPermit};
 use crate::produce::{BatchSize, local_outcome};
 use crate::route::{RECOVERY_TIMEOUT, check_participation};
-use crate::topics::{Replica, TopicPartition};
+use crate::shutdown::Shutdown;
 
 /// Answers the requests that arrive on peer connections. A clone is another handle.
 #[derive(Clone, Debug)]
@@ -60,7 +62,7 @@ impl PeerHandler for PeerService {
                     let error = ApiError::new(Reason::NoLeader, "the node is starting");
                     return std::future::ready(encode_error(error)).boxed();
                 };
-                let Some((request, body)) = decode::<PeerRequest>(request) else {
+                let Some((request, body)) = decode::<PeerRequest<GroupRequest>>(request) else {
                     tracing::warn!(from, ?lane, "a peer's request is malformed: check its version");
                     let error = ApiError::new(Reason::Internal, "the request is malformed");
                     return std::future::ready(encode_error(error)).boxed();
@@ -99,7 +101,7 @@ fn limit_size(answer: Payload) -> Payload {
 /// polled in that order, and [`Partition::enqueue_in_order`] is the first future that a batch awaits.
 async fn serve(
     broker: &Broker,
-    request: PeerRequest,
+    request: PeerRequest<GroupRequest>,
     body: Bytes,
     budget: &ClientBudget,
 ) -> Result<Payload, ApiError> {
@@ -147,7 +149,7 @@ async fn serve(
         PeerRequest::RecoverPartition { partition } => encode_answer(broker.recover_local(partition).await?),
         PeerRequest::DescribeReplicas { partitions } => {
             let report = |target: TopicPartition| ReplicaReport::of(broker.view.this(), target.replica());
-            let reports = partitions.into_iter().map(|id| broker.topics.partition(id).map(report));
+            let reports = partitions.into_iter().map(|id| broker.topics.local.partition(id).map(report));
             encode_answer(reports.map(Option::unwrap_or_default).collect::<Vec<_>>())
         }
         PeerRequest::CanReach { node } => encode_answer(broker.forwarder.can_reach(node).await),
@@ -166,7 +168,7 @@ fn local_replica(broker: &Broker, id: PartitionId) -> Result<(TopicPartition, Pa
         let this: NodeId = broker.view.this();
         ApiError::new(Reason::NoLeader, format!("node {this} has no open replica of partition {id}"))
     };
-    let target = broker.topics.partition(id).ok_or_else(missing)?;
+    let target = broker.topics.local.partition(id).ok_or_else(missing)?;
     match target.replica() {
         Replica::Open(replica) => {
             let replica = replica.clone();
@@ -378,7 +380,7 @@ mod tests {
         within(broker.produce(&anyone(), &target, Produce { batch, ..produce(b"", Acks::Quorum) }))
             .await
             .unwrap();
-        let (target, replica) = broker.topics.open_replicas().remove(0);
+        let (target, replica) = broker.topics.local.open_replicas().remove(0);
         let budget = budget();
         let read = |bytes_max| fetch(broker, &target, &replica, Offset::default(), None, bytes_max, &budget);
         assert!(within(read(bytes - 1)).await.unwrap().len_bytes() < 1_000, "the answer only has its size");

@@ -21,9 +21,9 @@ use crate::cpu_pool::Effort;
 use crate::error::{batch_error, timed_out};
 use crate::forward::ProduceAnswer;
 use crate::limits::CHANGE_TIMEOUT;
+use crate::local_topics::{Topic, TopicPartition};
 use crate::metrics::ProduceStreamGuard;
 use crate::route::{Route, Router, is_misrouted};
-use crate::topics::{Topic, TopicPartition};
 
 /// When a session has this many pipelines, it removes those whose batches are all answered.
 const PIPELINES_MAX: usize = 1024;

@@ -1,19 +1,22 @@
 //! Finds the node that serves a request for a partition.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::{StreamExt, stream};
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use varve_replica::{Partition, ReadError};
-use varve_types::{ApiError, NodeId, PartitionId, Reason, meta};
+use varve_types::{ApiError, NodeId, PartitionId, Reason, Term, meta};
 
 use crate::access::RequestContext;
 use crate::broker::Broker;
 use crate::cluster::{MetadataState, next_change};
 use crate::error::open_error;
-use crate::limits::LEADER_TIMEOUT;
-use crate::topics::{PublishedTopics, Replica, TopicPartition};
+use crate::forward::{PeerRequest, ReplicaReport};
+use crate::limits::{LEADER_TIMEOUT, REPORTS_AT_ONCE};
+use crate::local_topics::{PublishedTopics, Replica, TopicPartition};
 
 /// Longest pause before a request is tried again while nothing is reported that could change its route. A leader that
 /// was silent for a moment is back without a notification.
@@ -30,6 +33,9 @@ pub(crate) const RECOVERY_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a request still waits for the answer of a former leader once another node leads. The answer may be on its
 /// way.
 const FORMER_LEADER_GRACE: Duration = Duration::from_millis(500);
+
+/// Longest wait for the answers of the nodes that may lead a partition. Clients ask again if none of them does.
+const LEADER_ANSWER_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// The node that serves a request.
 #[derive(Debug)]
@@ -269,6 +275,45 @@ impl Broker {
         Ok(leader)
     }
 
+    /// Asks the other nodes with replicas of these partitions which of them they lead, and returns the leaders that
+    /// answer. Without a replica, this node only knows the last leader that was reported to the controller. If gossip
+    /// reports that one as failed, it may work nevertheless, or the report of a new leader may not be committed yet.
+    pub(crate) async fn ask_for_leaders(
+        &self,
+        partitions: &[PartitionId],
+    ) -> BTreeMap<PartitionId, (NodeId, Term)> {
+        let state = self.view.state();
+        let this = self.view.this();
+        let mut by_node: BTreeMap<NodeId, Vec<PartitionId>> = BTreeMap::new();
+        for id in partitions {
+            let hosting = state.placement(*id).into_iter().flat_map(|placement| placement.hosting());
+            for node in hosting.filter(|node| *node != this) {
+                by_node.entry(node).or_default().push(*id);
+            }
+        }
+        let requests = stream::iter(by_node).map(|(node, partitions)| async move {
+            let request = PeerRequest::DescribeReplicas { partitions: partitions.clone() };
+            let reports: Vec<ReplicaReport> = self.forwarder.try_read(node, &request).await?;
+            Some((node, partitions, reports))
+        });
+        let mut answers = requests.buffer_unordered(REPORTS_AT_ONCE);
+        let mut leaders: BTreeMap<PartitionId, (NodeId, Term)> = BTreeMap::new();
+        let deadline = Instant::now() + LEADER_ANSWER_TIMEOUT;
+        while leaders.len() < partitions.len()
+            && let Ok(Some(answer)) = timeout_at(deadline, answers.next()).await
+        {
+            let Some((node, partitions, reports)) = answer else { continue };
+            for (id, report) in partitions.into_iter().zip(reports) {
+                let Some(term) = report.leads else { continue };
+                // A former leader may not know yet that there is a new one.
+                if leaders.get(&id).is_none_or(|(_, known)| *known < term) {
+                    leaders.insert(id, (node, term));
+                }
+            }
+        }
+        leaders
+    }
+
     /// Another node that leads a partition according to the metadata.
     fn leader_by_metadata(&self, id: PartitionId) -> Option<Route> {
         let leader = self.view.leader_hint(id).filter(|leader| *leader != self.view.this())?;
@@ -337,7 +382,7 @@ impl Broker {
             leaders: self.peers.follow_leaderships(),
             metadata: self.view.metadata.follow(),
             gossip: self.view.gossip.changes(),
-            topics: self.topics.follow(),
+            topics: self.topics.local.follow(),
         }
     }
 }

@@ -12,10 +12,10 @@ use varve_env::Entropy;
 use varve_types::{ApiError, NodeId, Reason};
 
 use super::addresses::next_change;
+use super::error::ClusterError;
 use super::identity::{KnownPeer, NodeFile, NodeIdentity};
 use super::members::{GossipMembers, MemberNode};
 use super::view::{ClusterInfo, ServerInfo};
-use crate::error::ClusterError;
 
 /// Longest wait for one node's answer to a request to join. It includes that node's wait for the controller's leader.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);

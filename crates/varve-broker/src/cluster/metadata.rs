@@ -20,10 +20,10 @@ use varve_storage::{Finding, OpenError, ReadOnlyStorage, Storage};
 use varve_types::{NodeId, PartitionId, Timestamp};
 
 use super::addresses::AddressBook;
+use super::error::ClusterError;
 use super::identity::{FOUNDER, NodeIdentity};
 use super::join::ClusterClient;
 use super::view::{ClusterInfo, ClusterView};
-use crate::error::ClusterError;
 use crate::limits::METADATA_QUARANTINES_MAX;
 
 /// The cluster's metadata as the state machine of a replicated log.

@@ -7,6 +7,7 @@
 
 mod addresses;
 mod balancer;
+mod error;
 mod identity;
 mod join;
 mod members;
@@ -16,6 +17,7 @@ mod registration;
 mod view;
 
 pub use addresses::{AddressBook, next_change};
+pub use error::ClusterError;
 pub use identity::{FOUNDER, KnownPeer, NodeFile, NodeIdentity};
 pub use join::{ClusterClient, InitRequest, JoinedCluster, NodeRegistration, join_or_create};
 pub use members::{GossipMembers, MemberNode};

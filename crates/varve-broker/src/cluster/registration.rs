@@ -10,10 +10,10 @@ use varve_types::{NodeId, Reason};
 
 use super::addresses::next_change;
 use super::balancer::is_reachable;
+use super::error::ClusterError;
 use super::identity::{FOUNDER, NodeIdentity};
 use super::join::{ClusterClient, NodeRegistration};
 use super::view::{ClusterView, ServerInfo};
-use crate::error::ClusterError;
 
 /// The pause before the controller is asked again.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);

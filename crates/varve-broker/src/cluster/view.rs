@@ -15,7 +15,7 @@ use super::addresses::{AddressBook, next_change};
 use super::identity::NodeIdentity;
 use super::members::{GossipMembers, MemberNode};
 use super::metadata::{MetadataLog, MetadataState};
-use crate::broker::Shutdown;
+use crate::shutdown::Shutdown;
 
 /// The cluster as this node knows it: the metadata, the live nodes and their addresses. A clone is another handle.
 #[derive(Clone, Debug)]

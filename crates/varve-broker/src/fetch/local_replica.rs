@@ -12,7 +12,7 @@ use crate::cpu_pool::{CpuPool, Effort};
 use crate::error::timed_out;
 use crate::forward::{LogEnd, LogRange, OutOfRange, ReadStart, Tail};
 use crate::limits::FRESHNESS_TIMEOUT;
-use crate::topics::TopicPartition;
+use crate::local_topics::TopicPartition;
 
 /// Longest time that a replica waits for the leader, to learn how far the log is committed.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -153,8 +153,8 @@ mod tests {
 
     use super::*;
     use crate::limits::CLIENT_CPU_TASKS_MAX;
+    use crate::local_topics::Replica;
     use crate::test_cluster::{TestCluster, anyone, produce, subject, until, within};
-    use crate::topics::Replica;
 
     #[tokio::test]
     async fn new_leader_finds_the_last_record_by_its_create_time() {
@@ -179,7 +179,7 @@ mod tests {
         let broker = cluster.any();
         let target = broker.topics.known("events").unwrap().partition(0).unwrap();
         within(broker.produce(&anyone(), &target, produce(b"value", Acks::Quorum))).await.unwrap();
-        let (target, replica) = broker.topics.open_replicas().remove(0);
+        let (target, replica) = broker.topics.local.open_replicas().remove(0);
         let [alice, bob] = ["alice", "bob"].map(|name| subject(name, "p, *, *, *\n"));
         let mut ends = Vec::new();
         for _ in 0..CLIENT_CPU_TASKS_MAX {

@@ -9,10 +9,10 @@ use tokio::time::sleep;
 use varve_types::ApiError;
 
 use super::{Piece, ReadMemory, Reader, Source};
-use crate::broker::Shutdown;
 use crate::limits::STREAM_PIECES_AHEAD_MAX;
 use crate::memory_budget::ClientBudget;
 use crate::metrics::ConsumeStreamGuard;
+use crate::shutdown::Shutdown;
 
 /// An item of a streamed read.
 #[derive(Debug)]

@@ -18,9 +18,10 @@ use varve_types::{ApiError, NodeId, Reason, Term, TopicName};
 use super::coordinator::{PartitionOffset, group_name, shard_of};
 use super::shard::{RETRY_PAUSE, Shard, no_leader};
 use crate::access::RequestContext;
-use crate::broker::{Broker, Shutdown};
+use crate::broker::Broker;
+use crate::local_topics::TopicPartition;
 use crate::route::{Route, Router};
-use crate::topics::TopicPartition;
+use crate::shutdown::Shutdown;
 
 /// The classic groups of a shard, while this node serves it.
 #[derive(Debug)]

@@ -15,20 +15,23 @@ use varve_groups::{
     MEMBER_ID_BYTES_MAX, Member, NewOffset, SUBSCRIBED_TOPICS_MAX, Subscription,
 };
 use varve_types::{
-    ApiError, GROUP_SESSION_TIMEOUT_MAX, GROUP_SESSION_TIMEOUT_MIN, Offset, PartitionId, Reason, TopicName,
-    meta, partition_of_key,
+    ApiError, GROUP_SESSION_TIMEOUT_MAX, GROUP_SESSION_TIMEOUT_MIN, NodeId, Offset, PartitionId, Reason,
+    TopicName, meta, partition_of_key,
 };
 
 use super::error::consumer_group_error;
 use super::request::{GroupAnswer, GroupRequest, LeaveOptions};
 use super::shard::{Shard, ShardContext, no_leader};
+use super::shard_log::ShardLog;
 use crate::access::RequestContext;
 use crate::broker::Broker;
 use crate::cluster::next_change;
 use crate::error::invalid;
-use crate::limits::GROUP_REBALANCE_TIMEOUT_MIN;
+use crate::forward::PeerRequest;
+use crate::limits::{CHANGE_TIMEOUT, GROUP_POLL_MAX, GROUP_REBALANCE_TIMEOUT_MIN};
+use crate::local_topics::{LocalTopics, Replica, Topic, TopicPartition};
 use crate::route::{Route, Router, check_participation};
-use crate::topics::{GROUPS_TOPIC, Replica, Topic, TopicPartition, Topics};
+use crate::topics::GROUPS_TOPIC;
 
 /// This node's part in the coordination of consumer groups: its replicas of shards. A clone is another handle.
 #[derive(Clone, Debug, Default)]
@@ -42,11 +45,13 @@ struct RunningShard {
 
 impl Coordinator {
     /// Serves the shards that this node has a replica of. Never returns.
-    pub(crate) async fn run(self, topics: Topics, context: ShardContext) {
+    pub(crate) async fn run(self, topics: LocalTopics, context: ShardContext) {
         let mut published = topics.follow();
         let mut tasks = JoinSet::new();
         loop {
-            let logs = Arc::clone(&published.borrow_and_update().shard_logs);
+            let all = Arc::clone(&published.borrow_and_update().shard_logs);
+            let logs: BTreeMap<PartitionId, &ShardLog> =
+                all.iter().filter_map(|(id, log)| Some((*id, log.downcast_ref()?))).collect();
             {
                 let mut shards = self.shards();
                 shards.retain(|id, running| {
@@ -56,8 +61,8 @@ impl Coordinator {
                     }
                     is_open
                 });
-                for (id, log) in logs.iter() {
-                    shards.entry(*id).or_insert_with(|| {
+                for (id, log) in logs {
+                    shards.entry(id).or_insert_with(|| {
                         let shard = Arc::new(Shard::new(context.clone(), log.clone()));
                         let task = tasks.spawn(Arc::clone(&shard).run().boxed());
                         RunningShard { shard, task }
@@ -470,7 +475,7 @@ impl Broker {
         loop {
             let answer = match router.leader().await? {
                 Route::Local(_) => self.serve_group(router.target(), group, request.clone()).await,
-                Route::Remote(node) => self.forwarder.ask_shard(node, shard, group, request.clone()).await,
+                Route::Remote(node) => self.forward_to_shard(node, shard, group, request.clone()).await,
             };
             match answer {
                 // Fails with the error, unless another node has to serve the request.
@@ -478,6 +483,22 @@ impl Broker {
                 answer => return answer,
             }
         }
+    }
+
+    /// Sends a request to another node, which leads the shard.
+    async fn forward_to_shard(
+        &self,
+        node: NodeId,
+        shard: PartitionId,
+        group: &Arc<str>,
+        request: GroupRequest,
+    ) -> Result<GroupAnswer, ApiError> {
+        let time_max = match request {
+            GroupRequest::Heartbeat { .. } => GROUP_POLL_MAX + CHANGE_TIMEOUT,
+            _ => CHANGE_TIMEOUT,
+        };
+        let request = PeerRequest::Group { shard, group: Arc::clone(group), request };
+        self.forwarder.change_within(time_max, node, &request).await
     }
 
     /// The ids of partitions. Partitions that do not exist are left out.
@@ -495,7 +516,7 @@ impl Broker {
         &self,
         ids: Vec<PartitionId>,
     ) -> Result<Vec<TopicPartition>, ApiError> {
-        let mut found = self.find_all(&ids, |id| self.topics.partition(*id)).await?;
+        let mut found = self.find_all(&ids, |id| self.topics.local.partition(*id)).await?;
         sort_partitions(&mut found);
         Ok(found)
     }

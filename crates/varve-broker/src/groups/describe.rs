@@ -16,7 +16,8 @@ use super::metrics::LedGroup;
 use super::request::{GroupAnswer, GroupRequest, GroupSummary};
 use crate::access::RequestContext;
 use crate::broker::Broker;
-use crate::topics::{GROUPS_TOPIC, Replica, TopicPartition};
+use crate::local_topics::{Replica, TopicPartition};
+use crate::topics::GROUPS_TOPIC;
 
 /// The state of a group, and the protocol that its members use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -13,8 +13,8 @@ use crate::broker::Broker;
 use crate::fetch::append_time;
 use crate::forward::PeerRequest;
 use crate::limits::REPORTS_AT_ONCE;
+use crate::local_topics::{Replica, TopicPartition};
 use crate::route::Route;
-use crate::topics::{Replica, TopicPartition};
 
 /// Append times that are read at the same time. Each one requires the read of a whole batch.
 pub(super) const READS_AT_ONCE: usize = 100;
@@ -133,7 +133,7 @@ impl Broker {
         let deadline = Instant::now() + READS_TIMEOUT;
         let mut positions = vec![None; partitions.len()];
         let reads = partitions.into_iter().enumerate().map(|(at, (id, committed))| async move {
-            let target = self.topics.partition(id)?;
+            let target = self.topics.local.partition(id)?;
             match target.replica() {
                 Replica::Open(replica) => Some((at, position(replica, committed).await)),
                 Replica::Failed(_) | Replica::Elsewhere => None,
@@ -185,7 +185,7 @@ mod tests {
         let broker = cluster.any();
         let target = broker.topics.known("events").unwrap().partition(0).unwrap();
         within(broker.produce(&anyone(), &target, produce(b"value", Acks::Quorum))).await.unwrap();
-        let (target, replica) = broker.topics.open_replicas().remove(0);
+        let (target, replica) = broker.topics.local.open_replicas().remove(0);
         let is_uncached = async || {
             // Storage removes the entries of an idle log from its cache.
             cluster.storages[&broker.view.this()].tick();

@@ -15,7 +15,7 @@ use varve_types::{Offset, PartitionId, Timestamp, TopicId};
 use super::lag::{PartitionLag, Position, READS_AT_ONCE};
 use super::shard::Shard;
 use crate::broker::Broker;
-use crate::topics::TopicPartition;
+use crate::local_topics::TopicPartition;
 
 /// How often the lags are measured.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(15);
@@ -233,7 +233,7 @@ impl Broker {
     async fn committed_partitions(&self, groups: &[LedGroup]) -> CommittedPartitions {
         let ids = groups.iter().flat_map(|(_, group, _)| group.offsets().keys().copied());
         let ids: BTreeSet<PartitionId> = ids.collect();
-        let committed = ids.into_iter().filter_map(|id| self.topics.partition(id));
+        let committed = ids.into_iter().filter_map(|id| self.topics.local.partition(id));
         let topics: BTreeMap<TopicId, _> = committed.map(|target| (target.topic.id, target.topic)).collect();
         let targets = topics.values().flat_map(|topic| topic.partitions());
         let targets = targets.filter_map(|target| Some((target.id()?, target)));

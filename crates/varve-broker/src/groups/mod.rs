@@ -33,6 +33,6 @@ pub use varve_groups::{
 pub(crate) use coordinator::Coordinator;
 pub(crate) use metrics::measure_groups;
 pub(crate) use pattern::PatternCache;
-pub(crate) use request::{GroupAnswer, GroupRequest};
+pub(crate) use request::GroupRequest;
 pub(crate) use shard::ShardContext;
-pub(crate) use shard_log::{ShardLog, ShardState, shard_log_settings};
+pub(crate) use shard_log::{ShardState, shard_log_settings};

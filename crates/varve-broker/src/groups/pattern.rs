@@ -11,7 +11,7 @@ use varve_types::{ApiError, TopicName};
 use super::coordinator::MemberHeartbeat;
 use crate::cpu_pool::Effort;
 use crate::error::invalid;
-use crate::topics::TopicMap;
+use crate::local_topics::TopicMap;
 use crate::{Broker, RequestContext};
 
 /// The memory that a compiled expression may take, in bytes. Matching takes time in proportion to the length of a name.

@@ -30,9 +30,9 @@ use super::metrics::GroupMetrics;
 use super::request::{GroupAnswer, GroupRequest, GroupSummary, LeaveOptions, MemberState};
 use super::sessions::{ExpiredMember, Sessions};
 use super::shard_log::ShardLog;
-use crate::broker::Shutdown;
 use crate::cluster::{ClusterView, next_change};
 use crate::limits::{CHANGE_TIMEOUT, GROUP_POLL_MAX};
+use crate::shutdown::Shutdown;
 
 /// How long a request waits until a newly elected leader serves the shard.
 const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(5);

@@ -11,10 +11,9 @@ use varve_controller::{Metadata, Node};
 use varve_replica::Partition;
 use varve_types::{NodeId, PartitionId, replicas_wanted};
 
-use super::ReplicaChanges;
 use crate::cluster::{ClusterView, next_change};
 use crate::health::NodeHealth;
-use crate::topics::{Replica, Topics};
+use crate::local_topics::{LocalTopics, Replica, ReplicaChanges};
 
 /// Replicas that ask their leaders at the same time.
 const CONCURRENT_MAX: usize = 16;
@@ -35,7 +34,7 @@ const REPLICA_TIMEOUT: Duration = Duration::from_secs(1);
 /// Lets each replica learn from its leader what was committed before it was opened ([`Partition::recovered`]). Until
 /// then it serves no reads. If it only asked when it is first read, the leader could have failed by then. Never
 /// returns.
-pub(crate) async fn learn_high_watermarks(topics: Topics, mut changes: ReplicaChanges) {
+pub(crate) async fn learn_high_watermarks(topics: LocalTopics, mut changes: ReplicaChanges) {
     let mut published = topics.follow();
     loop {
         published.borrow_and_update();
@@ -63,7 +62,7 @@ pub(crate) async fn learn_high_watermarks(topics: Topics, mut changes: ReplicaCh
 pub(crate) fn catch_up(
     health: NodeHealth,
     view: ClusterView,
-    topics: Topics,
+    topics: LocalTopics,
 ) -> impl Future<Output = ()> + Send + 'static {
     let all = topics.all();
     let replicas = all.values().flat_map(|topic| topic.replicas());
@@ -118,7 +117,7 @@ async fn until_replaced(
     mut partitions: BTreeSet<PartitionId>,
     health: &NodeHealth,
     view: &ClusterView,
-    topics: &Topics,
+    topics: &LocalTopics,
 ) {
     tracing::warn!(
         partitions = partitions.len(),
@@ -151,7 +150,7 @@ async fn until_replaced(
 
 /// Returns once a replica has what was committed before it was opened. Also returns if waiting is pointless, because
 /// the partition has no leader, was moved away, or the disk is full.
-async fn until_current(id: PartitionId, view: &ClusterView, topics: &Topics, since: Instant) {
+async fn until_current(id: PartitionId, view: &ClusterView, topics: &LocalTopics, since: Instant) {
     let mut last_led = since;
     loop {
         let target = topics.partition(id);

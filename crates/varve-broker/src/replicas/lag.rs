@@ -11,7 +11,7 @@ use varve_replica::LaggingFollower;
 use varve_types::{NodeId, Timestamp};
 
 use crate::cluster::ClusterView;
-use crate::topics::Topics;
+use crate::local_topics::LocalTopics;
 
 /// How often the lags are measured for the metrics.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(5);
@@ -39,7 +39,7 @@ pub struct FollowerLag {
 }
 
 /// Measures the lag of all followers of this node.
-pub(crate) async fn follower_lags(env: &Env, view: &ClusterView, topics: &Topics) -> Vec<FollowerLag> {
+pub(crate) async fn follower_lags(env: &Env, view: &ClusterView, topics: &LocalTopics) -> Vec<FollowerLag> {
     let now = Timestamp::new(env.clock.now_unix_ms());
     let mut lags = Vec::new();
     for (target, replica) in topics.open_replicas() {
@@ -73,7 +73,7 @@ pub struct FollowerLags(Arc<Mutex<Vec<FollowerLag>>>);
 
 impl FollowerLags {
     /// Measures the lags periodically. Never returns.
-    pub(crate) async fn run(self, env: Env, view: ClusterView, topics: Topics) {
+    pub(crate) async fn run(self, env: Env, view: ClusterView, topics: LocalTopics) {
         let mut ticks = interval(MEASURE_INTERVAL);
         loop {
             ticks.tick().await;

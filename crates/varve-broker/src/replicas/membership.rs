@@ -12,10 +12,9 @@ use varve_controller::{Command, LedPartition, Metadata, Placement, REPORT_ENTRIE
 use varve_replica::{Partition, Progress, RaftGroupError};
 use varve_types::{NodeId, PartitionId, Term};
 
-use super::{ReplicaChanges, has_other_voters};
 use crate::cluster::{ClusterView, next_change};
 use crate::forward::{Forwarder, PeerRequest, ReplicaReport};
-use crate::topics::{Replica, Topics};
+use crate::local_topics::{LocalTopics, Replica, ReplicaChanges, has_other_voters};
 
 /// How often the partitions are checked while a change is in progress.
 const ROUND_INTERVAL: Duration = Duration::from_millis(100);
@@ -64,7 +63,7 @@ const FULL_DISK_RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// Manages the partitions that this node leads. Returns when the node stops.
 pub(crate) async fn manage_memberships(
     view: ClusterView,
-    topics: Topics,
+    topics: LocalTopics,
     forwarder: Forwarder,
     mut changes: ReplicaChanges,
 ) {
@@ -126,7 +125,7 @@ struct CopyProgress {
 #[derive(Debug)]
 struct MembershipManager {
     view: ClusterView,
-    topics: Topics,
+    topics: LocalTopics,
     forwarder: Forwarder,
     /// The tasks that change groups.
     change_tasks: JoinSet<()>,
@@ -146,7 +145,7 @@ struct MembershipManager {
 }
 
 impl MembershipManager {
-    fn new(view: ClusterView, topics: Topics, forwarder: Forwarder) -> Self {
+    fn new(view: ClusterView, topics: LocalTopics, forwarder: Forwarder) -> Self {
         Self {
             view,
             topics,
@@ -561,7 +560,7 @@ mod tests {
             let (broker, id, replica, followers) =
                 until("the followers answer the leader", find_leader).await;
             let view = broker.view.clone();
-            let topics = broker.topics.clone();
+            let topics = broker.topics.local.clone();
             let manager = MembershipManager::new(view, topics, broker.forwarder.clone());
             Self { cluster, manager, id, replica, followers }
         }
@@ -723,7 +722,7 @@ mod tests {
         let replicas = vec![this, led.followers[0], led.followers[1]];
         let place = Command::PlaceReplicas { partition: led.id, replicas, generation: 0 };
         for command in [place, maintain(this, 3_600_000)] {
-            within(led.manager.topics.change_metadata(command)).await.unwrap();
+            within(led.manager.view.metadata.propose(command)).await.unwrap().unwrap();
         }
         let lead_elsewhere = async || {
             let long_ago = Instant::now() - PREFERRED_LEADER_DELAY;
@@ -767,7 +766,7 @@ mod tests {
             within(broker.topics.change_metadata(place)).await.unwrap();
         }
         let view = broker.view.clone();
-        let topics = broker.topics.clone();
+        let topics = broker.topics.local.clone();
         let mut manager = MembershipManager::new(view, topics, broker.forwarder.clone());
         let mut begun = BTreeSet::new();
         let begin_and_give_up = async || {
@@ -838,7 +837,7 @@ mod tests {
         until("the leader copies its log to node 2", is_copied).await;
 
         let view = broker.view.clone();
-        let topics = broker.topics.clone();
+        let topics = broker.topics.local.clone();
         let mut manager = MembershipManager::new(view, topics, broker.forwarder.clone());
         let stalled = |manager: &mut MembershipManager| {
             manager.stalled_replica(partition, &replica, &placement, &alive, &full)

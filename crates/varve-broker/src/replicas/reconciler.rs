@@ -19,11 +19,12 @@ use varve_replica::{OpenReplicaError, Partition};
 use varve_types::{PartitionId, TopicName};
 
 use super::store::{Finished, OpenConditions, ReplicaStore, WantedReplica};
-use super::{ReplicaChanges, has_other_voters};
-use crate::groups::ShardLog;
 use crate::limits::{OPENING_MAX, OPENING_QUEUE_MAX, REOPEN_PAUSE_MAX, REOPEN_PAUSE_MIN};
+use crate::local_topics::{
+    AnyCommandLog, LocalTopics, PublishedTopics, Replica, ReplicaChanges, Topic, TopicDefaults, TopicMap,
+    has_other_voters,
+};
 use crate::metrics::Traffic;
-use crate::topics::{PublishedTopics, Replica, Topic, TopicDefaults, TopicMap, Topics};
 
 /// Replicas that are stopped and removed at the same time.
 const REMOVING_MAX: usize = 4;
@@ -44,8 +45,8 @@ pub(crate) struct Reconciler {
     revision: u64,
     /// The replicas that it has.
     replicas: BTreeMap<PartitionId, Replica>,
-    /// Those that hold consumer groups.
-    shard_logs: BTreeMap<PartitionId, ShardLog>,
+    /// Those that are shards of a coordinator.
+    shard_logs: BTreeMap<PartitionId, AnyCommandLog>,
     /// The operations in progress, with their partitions.
     operations: JoinSet<(PartitionId, Finished)>,
     busy: BTreeMap<PartitionId, Operation>,
@@ -97,7 +98,7 @@ impl Reconciler {
 
     /// Opens this node's replicas, and returns the topics with the task that keeps both up to date. A replica that
     /// cannot be opened is tried again by that task.
-    pub(crate) async fn start(mut self) -> (Topics, impl Future<Output = ()> + Send + 'static) {
+    pub(crate) async fn start(mut self) -> (LocalTopics, impl Future<Output = ()> + Send + 'static) {
         let state = self.store.view.state();
         for id in self.store.leftovers(&state).await {
             self.begin(id, Operation::Remove, &state);
@@ -111,7 +112,7 @@ impl Reconciler {
         }
         let view = self.store.view.clone();
         let published = self.published.subscribe();
-        let topics = Topics::new(view, self.defaults.clone(), published, self.traffic.clone());
+        let topics = LocalTopics::new(view, published, self.traffic.clone());
         (topics, self.run())
     }
 

@@ -8,7 +8,7 @@ use varve_replica::Peers;
 use varve_storage::Storage;
 
 use crate::limits::{RETENTION_TRIM_TIMEOUT, STORAGE_TICK_INTERVAL};
-use crate::topics::Topics;
+use crate::local_topics::LocalTopics;
 
 /// How often the time of retention is saved.
 const TIME_SAVE_INTERVAL: Duration = Duration::from_secs(3600);
@@ -56,7 +56,7 @@ async fn save_retention_time(env: &Env, storage: &Storage, peers: &Peers) {
 }
 
 /// Trims what the topics' retention no longer keeps. Never returns.
-pub(crate) async fn apply_retention(topics: Topics, peers: Peers, every: Duration) {
+pub(crate) async fn apply_retention(topics: LocalTopics, peers: Peers, every: Duration) {
     let mut rounds = interval(every);
     rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
@@ -121,13 +121,13 @@ mod tests {
             }
         }
         let replicas: Vec<Partition> =
-            broker.topics.open_replicas().into_iter().map(|(_, replica)| replica).collect();
+            broker.topics.local.open_replicas().into_iter().map(|(_, replica)| replica).collect();
         let [first, second] = &replicas[..] else { panic!("both partitions are open") };
 
         let disk = &cluster.disks[&broker.view.this()];
         disk.fail_from(OpKind::Write, 0, ErrorKind::StorageFull);
         let retention =
-            apply_retention(broker.topics.clone(), broker.peers.clone(), Duration::from_millis(10));
+            apply_retention(broker.topics.local.clone(), broker.peers.clone(), Duration::from_millis(10));
         let trimmed = async {
             until("the first trim waits for space", async || first.status().disk_full.then_some(())).await;
             disk.heal();

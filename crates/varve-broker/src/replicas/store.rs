@@ -4,22 +4,21 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::future::{BoxFuture, join_all};
 use tokio::time::timeout;
 use varve_controller::{Command, Placement, TopicKind};
 use varve_env::Env;
 use varve_replica::{
-    Consistency, OpenReplicaError, Partition, PartitionSettings, Peers, RaftSettings, RaftTiming,
+    CommandLog, CommandLogSettings, Consistency, OpenReplicaError, Partition, PartitionSettings, Peers,
+    RaftSettings, RaftTiming, StateMachine,
 };
 use varve_storage::{LogId, OpenError, PartitionConfig, Storage};
 use varve_types::{NodeId, PartitionId, Term, TopicName};
 
-use super::has_other_voters;
 use crate::cluster::{ClusterView, MetadataState, hand_over};
 use crate::forward::{Forwarder, PeerRequest, ReplicaReport, Tail};
-use crate::groups::{ShardLog, ShardState, shard_log_settings};
 use crate::limits::DAMAGED_HAND_OVER_TIMEOUT;
-use crate::topics::{EffectiveSettings, Replica};
+use crate::local_topics::{AnyCommandLog, EffectiveSettings, Replica, has_other_voters};
 
 /// Shortest and longest pause before a damaged replica that its group needs checks again whether it can leave. The pause
 /// is random, because other damaged replicas of the group may wait too.
@@ -39,6 +38,34 @@ pub(crate) struct ReplicaStore {
     pub(crate) timing: RaftTiming,
     pub(crate) view: ClusterView,
     pub(crate) forwarder: Forwarder,
+    /// Opens the partitions of [`TopicKind::Groups`].
+    pub(crate) group_shards: ShardOpener,
+}
+
+/// Opens shards: partitions whose entries are the commands of a state machine that a higher layer defines.
+#[derive(Clone)]
+pub(crate) struct ShardOpener {
+    settings: CommandLogSettings,
+    join: for<'a> fn(&'a ReplicaStore, PartitionId, &'a RaftSettings, CommandLogSettings) -> JoiningShard<'a>,
+}
+
+type JoiningShard<'a> = BoxFuture<'a, Result<(Partition, AnyCommandLog), OpenReplicaError>>;
+
+impl ShardOpener {
+    /// Opens each shard as a `CommandLog<S>`.
+    pub(crate) fn new<S: StateMachine + Default>(settings: CommandLogSettings) -> Self {
+        Self {
+            settings,
+            join: |store, id, group, settings| {
+                Box::pin(async move {
+                    let ReplicaStore { env, storage, peers, .. } = store;
+                    let log =
+                        CommandLog::join_with(env, storage, id, peers, group, S::default(), settings).await?;
+                    Ok((log.partition().clone(), Arc::new(log) as AnyCommandLog))
+                })
+            },
+        }
+    }
 }
 
 /// A replica that this node should have.
@@ -71,8 +98,8 @@ pub(super) struct OpenConditions {
 
 /// The result of an operation of [`ReplicaStore`].
 pub(super) enum Finished {
-    /// The [`ShardLog`] is set for a shard of the consumer groups.
-    Opened(OpenConditions, Replica, Option<ShardLog>),
+    /// The log of commands is set for a shard.
+    Opened(OpenConditions, Replica, Option<AnyCommandLog>),
     Closed,
     LeftGroup,
     StayedInGroup,
@@ -91,9 +118,10 @@ impl ReplicaStore {
         let WantedReplica { topic, kind, settings, initial_voters, min_leader_term, sole_voter, .. } = wanted;
         let settings = match kind {
             TopicKind::Records => settings.partition(),
-            TopicKind::Groups => {
-                PartitionSettings { log: shard_log_settings().log, ..PartitionSettings::default() }
-            }
+            TopicKind::Groups => PartitionSettings {
+                log: self.group_shards.settings.log.clone(),
+                ..PartitionSettings::default()
+            },
         };
         let group = RaftSettings {
             timing: self.timing,
@@ -110,11 +138,9 @@ impl ReplicaStore {
             _ if conditions.is_damaged => Partition::open_damaged(env, storage, id, settings).await,
             TopicKind::Records => Partition::join(env, storage, id, peers, settings, &group).await,
             TopicKind::Groups => {
-                let initial = ShardState::default();
-                let log_settings = shard_log_settings();
-                match ShardLog::join_with(env, storage, id, peers, &group, initial, log_settings).await {
-                    Ok(log) => {
-                        let partition = log.partition().clone();
+                let opener = &self.group_shards;
+                match (opener.join)(self, id, &group, opener.settings.clone()).await {
+                    Ok((partition, log)) => {
                         shard_log = Some(log);
                         Ok(partition)
                     }

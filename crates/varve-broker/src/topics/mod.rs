@@ -5,19 +5,15 @@
 //! reconciler has published the result.
 
 mod producer_ids;
-mod settings;
 mod shared_read;
-mod topic;
 
-pub use producer_ids::{ProducerIds, ProducerOwner};
-pub use settings::{EffectiveSettings, TopicDefaults};
-pub use topic::{Replica, Topic, TopicPartition};
+pub use producer_ids::ProducerIds;
 
-use std::collections::{BTreeMap, BTreeSet};
+pub use crate::local_topics::{EffectiveSettings, Replica, Topic, TopicDefaults, TopicMap, TopicPartition};
+
 use std::sync::Arc;
 
 use futures::FutureExt;
-use tokio::sync::watch;
 use tokio::time::timeout;
 use varve_authz::Action;
 use varve_controller::{Command, MetadataError, Response, SettingsChange, TopicSettings};
@@ -25,38 +21,22 @@ use varve_types::{ApiError, NodeId, PartitionId, Reason, Timestamp, TopicId, Top
 
 use self::shared_read::SharedRead;
 use crate::access::RequestContext;
-use crate::broker::Shutdown;
 use crate::cluster::{ClusterView, MetadataState};
 use crate::error::{command_error, invalid, metadata_error, timed_out};
-use crate::groups::ShardLog;
 use crate::limits::{CHANGE_TIMEOUT, FIRST_LEADER_TIMEOUT};
+use crate::local_topics::{LocalTopics, PublishedTopics};
 use crate::metrics::Traffic;
+use crate::shutdown::Shutdown;
 
 /// The name of the topic that holds the consumer groups.
 pub(crate) const GROUPS_TOPIC: &str = varve_controller::Topic::GROUPS;
-
-/// The topics by name.
-pub type TopicMap = BTreeMap<TopicName, Arc<Topic>>;
-
-/// The topics of one revision of the metadata.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct PublishedTopics {
-    /// The revision that the topics are from.
-    pub(crate) revision: u64,
-    /// Partitions that this node should have, and has not yet tried to open.
-    pub(crate) opening: Arc<BTreeSet<PartitionId>>,
-    pub(crate) topics: Arc<TopicMap>,
-    /// This node's open shards of the consumer groups.
-    pub(crate) shard_logs: Arc<BTreeMap<PartitionId, ShardLog>>,
-}
 
 /// The topics as this node knows them. A clone is another handle.
 #[derive(Clone, Debug)]
 pub struct Topics {
     view: ClusterView,
     defaults: TopicDefaults,
-    published: watch::Receiver<PublishedTopics>,
-    traffic: Traffic,
+    pub(crate) local: LocalTopics,
     /// Shares reads of the metadata between requests for unknown topics.
     reads: Arc<SharedRead>,
 }
@@ -94,13 +74,8 @@ pub struct TopicChange {
 }
 
 impl Topics {
-    pub(crate) fn new(
-        view: ClusterView,
-        defaults: TopicDefaults,
-        published: watch::Receiver<PublishedTopics>,
-        traffic: Traffic,
-    ) -> Self {
-        Self { view, defaults, published, traffic, reads: Arc::default() }
+    pub(crate) fn new(view: ClusterView, defaults: TopicDefaults, local: LocalTopics) -> Self {
+        Self { view, defaults, local, reads: Arc::default() }
     }
 
     /// The node's defaults.
@@ -112,43 +87,19 @@ impl Topics {
     /// The counters of records that pass through the topics here.
     #[must_use]
     pub fn traffic(&self) -> &Traffic {
-        &self.traffic
-    }
-
-    /// Notifies when the topics, or this node's replicas of them, are published again.
-    pub(crate) fn follow(&self) -> watch::Receiver<PublishedTopics> {
-        self.published.clone()
+        &self.local.traffic
     }
 
     /// All topics.
     #[must_use]
     pub fn all(&self) -> Arc<TopicMap> {
-        Arc::clone(&self.published.borrow().topics)
+        self.local.all()
     }
 
     /// A topic that this node knows.
     #[must_use]
     pub fn known(&self, name: &str) -> Option<Arc<Topic>> {
-        self.published.borrow().topics.get(name).cloned()
-    }
-
-    /// A partition that this node knows, by its id.
-    pub(crate) fn partition(&self, id: PartitionId) -> Option<TopicPartition> {
-        let state = self.view.state();
-        let (name, partition) = state.partition_name(id)?;
-        let found = TopicPartition { topic: self.known(name)?, partition };
-        (found.id() == Some(id)).then_some(found)
-    }
-
-    /// Every replica on this node that is open.
-    pub(crate) fn open_replicas(&self) -> Vec<(TopicPartition, varve_replica::Partition)> {
-        let mut open = Vec::new();
-        for topic in self.all().values() {
-            for (partition, replica) in topic.open_replicas() {
-                open.push((TopicPartition { topic: Arc::clone(topic), partition }, replica.clone()));
-            }
-        }
-        open
+        self.local.known(name)
     }
 
     /// The partitions that this node was the last to lead, and that have no leader now. The metadata keep the last
@@ -333,7 +284,7 @@ impl Topics {
     /// Waits until the topics of the current metadata are published.
     async fn wait_until_published(&self) -> Result<(), ApiError> {
         let revision = self.view.state().revision();
-        let mut published = self.published.clone();
+        let mut published = self.local.follow();
         let current = published.wait_for(|published| published.revision >= revision).await;
         current.map(drop).map_err(|_| Shutdown::error())
     }
@@ -357,7 +308,7 @@ impl Topics {
             let topic = published.topics.get(name);
             topic.is_none_or(|topic| topic.replicas().all(|(_, id, _)| !published.opening.contains(&id)))
         };
-        drop(self.published.clone().wait_for(is_open).await);
+        drop(self.local.follow().wait_for(is_open).await);
     }
 
     /// Waits until every partition of a topic has a leader.

@@ -7,19 +7,10 @@ use tokio::time::timeout;
 use varve_controller::{Command, MetadataError, PRODUCER_IDS_BLOCK, ProducerIdentity, Response};
 use varve_types::{ApiError, PRODUCER_NAME_BYTES_MAX, ProducerEpoch, ProducerId};
 
-use crate::access::RequestContext;
+use crate::access::{ProducerOwner, RequestContext};
 use crate::cluster::ClusterView;
 use crate::error::{command_error, invalid, metadata_error, timed_out, unexpected_response};
 use crate::limits::CHANGE_TIMEOUT;
-
-/// The subject that will own a named producer.
-#[derive(Clone, Debug)]
-pub struct ProducerOwner {
-    /// Its name.
-    pub subject: Arc<str>,
-    /// Whether it may replace another owner.
-    pub take_over: bool,
-}
 
 /// Assigns ids and epochs to producers. Those of named producers are in the metadata. The others come from a block of
 /// ids that the metadata have reserved for this node; the rest of a block is lost when the node stops. A clone is
