@@ -13,15 +13,14 @@ use varve_storage::Storage;
 use crate::cluster::{ClusterClient, ClusterView, ServerList};
 use crate::cpu_pool::CpuPool;
 use crate::forward::Forwarder;
-use crate::groups::{
-    Coordinator, GroupMetrics, PatternCache, ShardContext, ShardState, measure_groups, shard_log_settings,
-};
+use crate::groups::{GroupMetrics, PatternCache, Shard, ShardContext, measure_groups};
 use crate::health::NodeHealth;
 use crate::limits::CONSUME_BUDGET_BYTES;
 use crate::local_topics::{ReplicaChanges, TopicDefaults};
 use crate::memory_budget::MemoryBudget;
 use crate::metrics::OpenStreams;
-use crate::replicas::{self, FollowerLags, Reconciler, ReplicaStore, ShardOpener};
+use crate::replicas::{self, FollowerLags, Reconciler, ReplicaStore};
+use crate::shards::Coordinator;
 use crate::shutdown::Shutdown;
 use crate::topics::{ProducerIds, Topics};
 use crate::users::Users;
@@ -60,7 +59,7 @@ pub struct Broker {
     pub group_metrics: GroupMetrics,
     /// A consumer group is deleted after this time without members and commits.
     pub group_retention: Duration,
-    pub(crate) groups: Coordinator,
+    pub(crate) groups: Coordinator<Shard>,
     pub(crate) group_patterns: PatternCache,
     pub(crate) peers: Peers,
     pub(crate) forwarder: Forwarder,
@@ -107,6 +106,7 @@ impl Broker {
         let saving = replicas::resume_retention_time(env.clone(), storage.clone(), peers.clone()).await;
         tasks.spawn(saving.boxed());
         let forwarder = Forwarder::new(config.peer_client);
+        let groups = Coordinator::new();
         let store = ReplicaStore {
             env: env.clone(),
             storage,
@@ -114,7 +114,7 @@ impl Broker {
             timing: config.timing,
             view: view.clone(),
             forwarder: forwarder.clone(),
-            group_shards: ShardOpener::new::<ShardState>(shard_log_settings()),
+            group_shards: groups.opener(),
         };
         let reconciler = Reconciler::new(store, config.topic_defaults.clone(), changes.clone());
         let (topics, reconciling) = reconciler.start().await;
@@ -128,7 +128,6 @@ impl Broker {
         tasks.spawn(replicas::learn_high_watermarks(topics.clone(), changes.clone()).boxed());
         tasks.spawn(health.clone().run(view.clone(), topics.clone(), changes).boxed());
         tasks.spawn(replicas::catch_up(health, view.clone(), topics.clone()).boxed());
-        let groups = Coordinator::default();
         let group_metrics = GroupMetrics::default();
         let context = ShardContext {
             env: env.clone(),
@@ -138,7 +137,8 @@ impl Broker {
             metrics: group_metrics.clone(),
             retention: config.group_retention,
         };
-        tasks.spawn(groups.clone().run(topics.clone(), context).boxed());
+        let new_shard = move |log| Shard::new(context.clone(), log);
+        tasks.spawn(groups.clone().run(view.this(), topics.clone(), peers.clone(), new_shard).boxed());
         let (servers, updating) = ServerList::new(view.clone());
         tasks.spawn(updating.boxed());
         let streams = OpenStreams::default();

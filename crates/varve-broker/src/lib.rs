@@ -25,6 +25,7 @@ mod peer_service;
 pub mod produce;
 pub mod replicas;
 mod route;
+mod shards;
 mod shutdown;
 #[cfg(test)]
 mod test_cluster;

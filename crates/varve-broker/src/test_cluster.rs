@@ -29,9 +29,8 @@ use crate::cluster::{
     MetadataState, NodeIdentity, NodeRegistration,
 };
 use crate::forward::Forwarder;
-use crate::groups::{ShardState, shard_log_settings};
 use crate::local_topics::{Replica, TopicDefaults, TopicPartition};
-use crate::replicas::{ReplicaStore, ShardOpener};
+use crate::replicas::ReplicaStore;
 use crate::topics::NewTopic;
 use crate::{Broker, BrokerConfig, NodeHealth, Principal, RequestContext, Shutdown};
 
@@ -211,7 +210,7 @@ impl TestCluster {
     pub(crate) fn replica_store(&self) -> ReplicaStore {
         let broker = self.any();
         ReplicaStore {
-            group_shards: ShardOpener::new::<ShardState>(shard_log_settings()),
+            group_shards: broker.groups.opener(),
             env: broker.env.clone(),
             storage: self.storages[&broker.view.this()].clone(),
             peers: broker.peers.clone(),

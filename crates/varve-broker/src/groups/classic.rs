@@ -15,12 +15,12 @@ use varve_groups::{
 };
 use varve_types::{ApiError, NodeId, Reason, Term, TopicName};
 
-use super::coordinator::{PartitionOffset, group_name, shard_of};
-use super::shard::{RETRY_PAUSE, Shard, no_leader};
+use super::coordinator::{PartitionOffset, group_name};
+use super::error::no_leader;
+use super::shard::Shard;
 use crate::access::RequestContext;
 use crate::broker::Broker;
-use crate::local_topics::TopicPartition;
-use crate::route::{Route, Router};
+use crate::shards::{RETRY_PAUSE, shard_of};
 use crate::shutdown::Shutdown;
 
 /// The classic groups of a shard, while this node serves it.
@@ -125,7 +125,7 @@ impl Shard {
                 subject: subject.clone(),
                 now: self.now(),
             };
-            match self.propose(term, command).await {
+            match self.log.propose(term, command).await {
                 Ok(outcome) => break outcome,
                 Err(error) => {
                     tracing::debug!(%error, "a generation of a consumer group was not stored: trying again");
@@ -174,7 +174,7 @@ impl Shard {
         waiting: fn(oneshot::Sender<T>) -> Waiting,
         step: impl FnOnce(&mut ClassicGroups, Duration, &Groups, RequestId) -> Vec<ClassicEffect>,
     ) -> Result<T, ApiError> {
-        self.serving_term().await?;
+        self.log.serving_term().await?;
         let (sender, answer) = oneshot::channel();
         let request = RequestId(self.context.env.entropy.next_u64());
         let id = {
@@ -203,7 +203,7 @@ impl Shard {
         member: &MemberIdentity,
         generation: i32,
     ) -> Result<Result<(), ClassicGroupError>, ApiError> {
-        self.serving_term().await?;
+        self.log.serving_term().await?;
         let mut coordinator = self.classic();
         let coordinator = coordinator.as_mut().ok_or_else(no_leader)?;
         Ok(coordinator.groups.heartbeat(coordinator.began.elapsed(), group, member, generation))
@@ -224,7 +224,7 @@ impl Shard {
         member: &MemberIdentity,
         generation: i32,
     ) -> Result<Result<Option<CommittingMember>, ClassicGroupError>, ApiError> {
-        self.serving_term().await?;
+        self.log.serving_term().await?;
         let state = self.log.state();
         if self.is_consumer_member(group, &member.member) {
             let epoch = u32::try_from(generation).unwrap_or_default();
@@ -273,31 +273,7 @@ impl Broker {
             ctx.authorize_object(Action::Consume, Object::Group(group)).await?;
         }
         let shard = shard_of(self.topics.get_or_create_groups_topic().await?, &group_name(group)?);
-        self.shard_leader(ctx, &shard).await
-    }
-
-    /// The node that leads a shard. Waits until there is one.
-    ///
-    /// # Errors
-    /// `NO_LEADER`; `DATA_LOSS`.
-    pub(super) async fn shard_leader(
-        &self,
-        ctx: &RequestContext,
-        shard: &TopicPartition,
-    ) -> Result<NodeId, ApiError> {
-        // `may_forward` makes the router return the leader instead of an error. Nothing is forwarded.
-        let ctx = RequestContext { may_forward: true, ..ctx.clone() };
-        let mut router = Router::new(self, &ctx, shard);
-        loop {
-            match router.leader().await? {
-                Route::Remote(node) => return Ok(node),
-                // The shard's replica may have been opened just now.
-                Route::Local(_) => match self.shard(router.target()) {
-                    Ok(_) => return Ok(self.view.this()),
-                    Err(error) => router.retry(error).await?,
-                },
-            }
-        }
+        self.groups.leader(self, ctx, &shard).await
     }
 
     /// Checks that the caller may consume with a group. Returns the group's shard.

@@ -3,104 +3,31 @@
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
-use futures::FutureExt;
-use tokio::task::{AbortHandle, JoinSet};
 use varve_authz::{Action, Object};
-use varve_controller::{GROUP_SHARDS, PARTITIONS_MAX};
+use varve_controller::PARTITIONS_MAX;
 use varve_groups::{
-    Assignor, ClassicState, CommittedOffset, CommittingMember, ConsumerGroupError, Group, Heartbeat,
-    MEMBER_ID_BYTES_MAX, Member, NewOffset, SUBSCRIBED_TOPICS_MAX, Subscription,
+    Assignor, CommittedOffset, CommittingMember, ConsumerGroupError, Heartbeat, MEMBER_ID_BYTES_MAX, Member,
+    NewOffset, SUBSCRIBED_TOPICS_MAX, Subscription,
 };
 use varve_types::{
     ApiError, GROUP_SESSION_TIMEOUT_MAX, GROUP_SESSION_TIMEOUT_MIN, NodeId, Offset, PartitionId, Reason,
-    TopicName, meta, partition_of_key,
+    TopicName, meta,
 };
 
-use super::error::consumer_group_error;
+use super::error::{consumer_group_error, no_leader};
 use super::request::{GroupAnswer, GroupRequest, LeaveOptions};
-use super::shard::{Shard, ShardContext, no_leader};
-use super::shard_log::ShardLog;
+use super::shard::Shard;
 use crate::access::RequestContext;
 use crate::broker::Broker;
-use crate::cluster::next_change;
 use crate::error::invalid;
 use crate::forward::PeerRequest;
 use crate::limits::{CHANGE_TIMEOUT, GROUP_POLL_MAX, GROUP_REBALANCE_TIMEOUT_MIN};
-use crate::local_topics::{LocalTopics, Replica, Topic, TopicPartition};
-use crate::route::{Route, Router, check_participation};
+use crate::local_topics::{Topic, TopicPartition};
+use crate::shards::shard_of;
 use crate::topics::GROUPS_TOPIC;
-
-/// This node's part in the coordination of consumer groups: its replicas of shards. A clone is another handle.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Coordinator(Arc<Mutex<BTreeMap<PartitionId, RunningShard>>>);
-
-#[derive(Debug)]
-struct RunningShard {
-    shard: Arc<Shard>,
-    task: AbortHandle,
-}
-
-impl Coordinator {
-    /// Serves the shards that this node has a replica of. Never returns.
-    pub(crate) async fn run(self, topics: LocalTopics, context: ShardContext) {
-        let mut published = topics.follow();
-        let mut tasks = JoinSet::new();
-        loop {
-            let all = Arc::clone(&published.borrow_and_update().shard_logs);
-            let logs: BTreeMap<PartitionId, &ShardLog> =
-                all.iter().filter_map(|(id, log)| Some((*id, log.downcast_ref()?))).collect();
-            {
-                let mut shards = self.shards();
-                shards.retain(|id, running| {
-                    let is_open = logs.get(id).is_some_and(|log| running.shard.has_log(log));
-                    if !is_open {
-                        running.task.abort();
-                    }
-                    is_open
-                });
-                for (id, log) in logs {
-                    shards.entry(id).or_insert_with(|| {
-                        let shard = Arc::new(Shard::new(context.clone(), log.clone()));
-                        let task = tasks.spawn(Arc::clone(&shard).run().boxed());
-                        RunningShard { shard, task }
-                    });
-                }
-            }
-            while tasks.try_join_next().is_some() {}
-            next_change(&mut published).await;
-        }
-    }
-
-    fn shards(&self) -> MutexGuard<'_, BTreeMap<PartitionId, RunningShard>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// The groups whose shards this node leads, each with its state in the classic protocol.
-    pub(super) fn led_groups(&self) -> Vec<(Arc<str>, Group, ClassicState)> {
-        self.led_shards().iter().flat_map(|(_, shard)| shard.led_groups()).collect()
-    }
-
-    /// The shards that this node leads.
-    pub(super) fn led_shards(&self) -> Vec<(PartitionId, Arc<Shard>)> {
-        let shards = self.shards();
-        let led = shards.iter().filter(|(_, running)| running.shard.is_serving());
-        led.map(|(id, running)| (*id, Arc::clone(&running.shard))).collect()
-    }
-
-    /// A shard that this node has a replica of.
-    ///
-    /// # Errors
-    /// `NO_LEADER` if it has none.
-    pub(super) fn shard(&self, id: PartitionId) -> Result<Arc<Shard>, ApiError> {
-        let found = self.shards().get(&id).map(|running| Arc::clone(&running.shard));
-        let missing =
-            || ApiError::new(Reason::NoLeader, "this server has no replica of the consumer group's shard");
-        found.ok_or_else(missing)
-    }
-}
 
 /// A partition, as a client names it.
 #[derive(Clone, Debug)]
@@ -236,34 +163,23 @@ impl Broker {
     /// This node's replica of a group's shard.
     ///
     /// # Errors
-    /// As [`Broker::shard`].
+    /// As [`Coordinator::local`](crate::shards::Coordinator::local).
     pub(super) fn local_shard(&self, group: &str) -> Result<Arc<Shard>, ApiError> {
         let topic = self.topics.known(GROUPS_TOPIC).ok_or_else(no_leader)?;
-        self.shard(&shard_of(topic, group))
-    }
-
-    /// This node's replica of a shard.
-    ///
-    /// # Errors
-    /// `NO_LEADER` if this node has none; `DATA_LOSS` if it is damaged, and no other node has one.
-    pub(super) fn shard(&self, target: &TopicPartition) -> Result<Arc<Shard>, ApiError> {
-        if let Replica::Open(replica) = target.replica() {
-            check_participation(self, target, replica)?;
-        }
-        self.groups.shard(target.id().unwrap_or_default())
+        self.groups.local(self, &shard_of(topic, group))
     }
 
     /// Serves a request for a group whose shard this node leads.
     ///
     /// # Errors
-    /// As [`Broker::shard`]; `NOT_LEADER` if another node leads the shard; if the request is refused.
+    /// As [`Broker::local_shard`]; `NOT_LEADER` if another node leads the shard; if the request is refused.
     pub(crate) async fn serve_group(
         &self,
         shard: &TopicPartition,
         group: &Arc<str>,
         request: GroupRequest,
     ) -> Result<GroupAnswer, ApiError> {
-        self.shard(shard)?.serve(group, request).await
+        self.groups.local(self, shard)?.serve(group, request).await
     }
 
     /// Whether another member uses an instance id, and has sent a heartbeat within this time. Kafka then refuses
@@ -471,18 +387,10 @@ impl Broker {
         request: GroupRequest,
     ) -> Result<GroupAnswer, ApiError> {
         let shard = target.id().unwrap_or_default();
-        let mut router = Router::new(self, ctx, &target);
-        loop {
-            let answer = match router.leader().await? {
-                Route::Local(_) => self.serve_group(router.target(), group, request.clone()).await,
-                Route::Remote(node) => self.forward_to_shard(node, shard, group, request.clone()).await,
-            };
-            match answer {
-                // Fails with the error, unless another node has to serve the request.
-                Err(error) => router.retry(error).await?,
-                answer => return answer,
-            }
-        }
+        let request = &request;
+        let serve = |local: Arc<Shard>| async move { local.serve(group, request.clone()).await };
+        let forward = |node| self.forward_to_shard(node, shard, group, request.clone());
+        self.groups.ask(self, ctx, &target, serve, forward).await
     }
 
     /// Sends a request to another node, which leads the shard.
@@ -532,11 +440,6 @@ impl Broker {
         self.topics.catch_up().await?;
         Ok(items.iter().filter_map(find).collect())
     }
-}
-
-/// The shard that a group belongs to.
-pub(super) fn shard_of(topic: Arc<Topic>, group: &str) -> TopicPartition {
-    TopicPartition { topic, partition: partition_of_key(group.as_bytes(), GROUP_SHARDS) }
 }
 
 /// Sorts partitions by topic and number.

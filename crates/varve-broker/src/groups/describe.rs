@@ -307,11 +307,11 @@ impl Broker {
         shard: TopicPartition,
     ) -> Result<Vec<LedGroup>, ApiError> {
         let is_elsewhere = matches!(shard.replica(), Replica::Elsewhere);
-        if is_elsewhere || self.shard_leader(ctx, &shard).await? != self.view.this() {
+        if is_elsewhere || self.groups.leader(self, ctx, &shard).await? != self.view.this() {
             return Ok(Vec::new());
         }
-        let shard = self.shard(&shard)?;
-        shard.serving_term().await?;
+        let shard = self.groups.local(self, &shard)?;
+        shard.log.serving_term().await?;
         Ok(shard.led_groups())
     }
 }

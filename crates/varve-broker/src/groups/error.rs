@@ -1,10 +1,11 @@
 //! Errors of consumer groups.
 
 use varve_groups::ConsumerGroupError;
-use varve_replica::ProduceError;
 use varve_types::{ApiError, Reason, meta};
 
-use crate::error::{produce_error, quota};
+use super::state::ShardState;
+use crate::error::quota;
+use crate::shards::no_shard_leader;
 
 /// A request that a group refused.
 pub(super) fn consumer_group_error(group: &str, error: ConsumerGroupError) -> ApiError {
@@ -25,7 +26,7 @@ pub(super) fn consumer_group_error(group: &str, error: ConsumerGroupError) -> Ap
     }
 }
 
-/// A change that a shard's log did not commit, or whose outcome is unknown.
-pub(super) fn log_error(error: ProduceError) -> ApiError {
-    produce_error(error, "the shard of the consumer group")
+/// A request whose shard has no leader.
+pub(super) fn no_leader() -> ApiError {
+    no_shard_leader::<ShardState>()
 }

@@ -156,7 +156,8 @@ pub(crate) async fn measure_groups(broker: Arc<Broker>) {
 
 impl Broker {
     async fn measure_groups(&self, append_times: &mut AppendTimes) -> Latest {
-        let groups = self.groups.led_groups();
+        let groups: Vec<LedGroup> =
+            self.groups.led_shards().iter().flat_map(|(_, shard)| shard.led_groups()).collect();
         let partitions = self.committed_partitions(&groups).await;
         self.update_append_times(&groups, &partitions, append_times).await;
         let now = Timestamp::new(self.env.clock.now_unix_ms());

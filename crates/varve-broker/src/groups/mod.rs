@@ -1,9 +1,9 @@
 //! Consumer groups: members that share the partitions of topics, and their committed offsets.
 //!
-//! A hash of its name assigns each group to a shard, which is a partition of an internal topic
-//! ([`varve_controller::Topic::GROUPS`]). Each shard is a replicated state machine (`shard_log`). The node that leads
-//! it coordinates its groups (`shard`). Every node accepts requests for every group and forwards them, except those of
-//! Kafka's classic protocol (`classic`): its clients connect to the coordinator.
+//! Groups use the sharded coordinator ([`crate::shards`]), with their names as keys, and the internal topic
+//! [`varve_controller::Topic::GROUPS`]. `state` is the state machine of a shard, and `shard` serves it on its leader.
+//! Every node accepts requests for every group and forwards them, except those of Kafka's classic protocol (`classic`):
+//! its clients connect to the coordinator.
 
 mod classic;
 mod coordinator;
@@ -15,7 +15,7 @@ mod pattern;
 mod request;
 mod sessions;
 mod shard;
-mod shard_log;
+mod state;
 #[cfg(test)]
 mod tests;
 
@@ -30,9 +30,7 @@ pub use varve_groups::{
     OFFSET_METADATA_BYTES_MAX, Protocol, SyncGroup, SyncedGroup, encode_assignment, encode_subscription,
 };
 
-pub(crate) use coordinator::Coordinator;
 pub(crate) use metrics::measure_groups;
 pub(crate) use pattern::PatternCache;
 pub(crate) use request::GroupRequest;
-pub(crate) use shard::ShardContext;
-pub(crate) use shard_log::{ShardState, shard_log_settings};
+pub(crate) use shard::{Shard, ShardContext};

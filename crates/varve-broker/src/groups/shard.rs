@@ -10,10 +10,9 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use futures::FutureExt;
 use futures::future::join_all;
-use tokio::sync::{Notify, oneshot, watch};
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::sync::{Notify, oneshot};
+use tokio::time::{Instant, sleep, sleep_until};
 use varve_controller::Metadata;
 use varve_env::{Env, spawn_task};
 use varve_groups::{
@@ -21,25 +20,19 @@ use varve_groups::{
     Response, TopicPartitions,
 };
 use varve_replica::Peers;
-use varve_types::{ApiError, PartitionId, Reason, Term, Timestamp, meta};
+use varve_types::{ApiError, PartitionId, Reason, Term, Timestamp};
 
 use super::classic::ClassicCoordinator;
 use super::describe::GroupState;
-use super::error::{consumer_group_error, log_error};
+use super::error::{consumer_group_error, no_leader};
 use super::metrics::GroupMetrics;
 use super::request::{GroupAnswer, GroupRequest, GroupSummary, LeaveOptions, MemberState};
 use super::sessions::{ExpiredMember, Sessions};
-use super::shard_log::ShardLog;
+use super::state::ShardState;
 use crate::cluster::{ClusterView, next_change};
-use crate::limits::{CHANGE_TIMEOUT, GROUP_POLL_MAX};
+use crate::limits::GROUP_POLL_MAX;
+use crate::shards::{RETRY_PAUSE, ShardLog, ShardService};
 use crate::shutdown::Shutdown;
-
-/// How long a request waits until a newly elected leader serves the shard.
-const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// The pause before a new leader tries again to learn what was committed before its term, and before a change is
-/// proposed again.
-pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// Changes of members are collected for this time before partitions are assigned again.
 const COLLECT_TIME: Duration = Duration::from_millis(20);
@@ -70,9 +63,7 @@ pub(crate) struct ShardContext {
 #[derive(Debug)]
 pub(crate) struct Shard {
     pub(super) context: ShardContext,
-    pub(super) log: ShardLog,
-    /// The term in which this node serves the shard; `None` while it does not.
-    serving: watch::Sender<Option<Term>>,
+    pub(super) log: ShardLog<ShardState>,
     /// The members that use the protocol of KIP-848.
     sessions: Mutex<Sessions>,
     /// The groups that use Kafka's classic protocol; `None` while this node does not serve the shard.
@@ -81,81 +72,22 @@ pub(crate) struct Shard {
     pub(super) changed: Notify,
 }
 
-impl Shard {
-    pub(super) fn new(context: ShardContext, log: ShardLog) -> Self {
-        Self {
-            context,
-            log,
-            serving: watch::Sender::new(None),
-            sessions: Mutex::default(),
-            classic: Mutex::default(),
-            changed: Notify::new(),
-        }
+impl ShardService for Shard {
+    type State = ShardState;
+
+    fn log(&self) -> &ShardLog<ShardState> {
+        &self.log
     }
 
-    /// Whether this is the shard with that log.
-    pub(super) fn has_log(&self, log: &ShardLog) -> bool {
-        self.log.partition().is_same_replica(log.partition())
-    }
-
-    /// Whether this node serves the shard.
-    pub(super) fn is_serving(&self) -> bool {
-        self.serving.borrow().is_some()
-    }
-
-    /// The groups, each with its state in the classic protocol; none if another node leads the shard.
-    pub(super) fn led_groups(&self) -> Vec<(Arc<str>, Group, ClassicState)> {
-        if !self.is_serving() {
-            return Vec::new();
-        }
-        let state = self.log.state();
-        let classic_state = |name: &str| self.classic_state(name);
-        state.iter().map(|(name, group)| (Arc::clone(name), group.clone(), classic_state(name))).collect()
-    }
-
-    /// Serves the shard whenever this node leads it. Returns when the replica stops.
-    pub(super) async fn run(self: Arc<Self>) {
-        let mut leaders = self.context.peers.follow_leaderships();
-        let mut last_served = None;
-        loop {
-            // Before the checks, so that a change after them is noticed.
-            leaders.borrow_and_update();
-            if self.log.has_stopped() {
-                return;
-            }
-            match self.led_term() {
-                Some(term) => match self.prepare(term, last_served).await {
-                    Ok(()) => {
-                        last_served = Some(term);
-                        self.serve_term(term).await;
-                    }
-                    Err(_) => sleep(RETRY_PAUSE).await,
-                },
-                None => next_change(&mut leaders).await,
-            }
-        }
-    }
-
-    /// Makes sure that the state has all commits that a former leader has acknowledged, and that no command from before
-    /// can still change it.
-    async fn prepare(&self, term: Term, last_served: Option<Term>) -> Result<(), ApiError> {
-        self.confirm_leadership().await?;
-        if last_served == Some(term) {
-            // The node served the shard in this term before, and commands from then may still be in flight. They are
-            // committed before this one, which changes nothing.
-            drop(self.propose(term, Command::ForgetPartitions { partitions: Vec::new() }).await?);
-        }
-        Ok(())
-    }
-
-    /// The term in which this node leads the shard.
-    fn led_term(&self) -> Option<Term> {
-        let progress = self.log.progress();
-        (progress.leader == Some(self.context.view.this())).then_some(progress.term)
+    /// Gives every member a full session timeout.
+    fn begin_term(&self, term: Term) {
+        *self.sessions() = Sessions::default();
+        self.add_missing_sessions();
+        *self.classic() =
+            Some(ClassicCoordinator::new(self.context.env.entropy.next_u64(), term, &self.log.state()));
     }
 
     async fn serve_term(self: &Arc<Self>, term: Term) {
-        let _served = self.begin(term);
         let mut leaders = self.context.peers.follow_leaderships();
         let mut metadata = self.context.view.metadata.follow();
         // Groups can expire while the whole cluster is stopped. Their members need some time to join again.
@@ -164,7 +96,7 @@ impl Shard {
         loop {
             // Before the check, so that a change after it is noticed.
             leaders.borrow_and_update();
-            if self.led_term() != Some(term) || self.log.has_stopped() {
+            if !self.log.leads_in(term) {
                 return;
             }
             let revision = metadata.borrow_and_update().revision();
@@ -188,14 +120,25 @@ impl Shard {
         }
     }
 
-    /// Begins to serve the shard. Gives every member a full session timeout.
-    fn begin(&self, term: Term) -> ServedTerm<'_> {
+    fn end_term(&self) {
         *self.sessions() = Sessions::default();
-        self.add_missing_sessions();
-        *self.classic() =
-            Some(ClassicCoordinator::new(self.context.env.entropy.next_u64(), term, &self.log.state()));
-        self.serving.send_replace(Some(term));
-        ServedTerm(self)
+        *self.classic() = None;
+    }
+}
+
+impl Shard {
+    pub(crate) fn new(context: ShardContext, log: ShardLog<ShardState>) -> Self {
+        Self { context, log, sessions: Mutex::default(), classic: Mutex::default(), changed: Notify::new() }
+    }
+
+    /// The groups, each with its state in the classic protocol; none if another node leads the shard.
+    pub(super) fn led_groups(&self) -> Vec<(Arc<str>, Group, ClassicState)> {
+        if !self.log.is_serving() {
+            return Vec::new();
+        }
+        let state = self.log.state();
+        let classic_state = |name: &str| self.classic_state(name);
+        state.iter().map(|(name, group)| (Arc::clone(name), group.clone(), classic_state(name))).collect()
     }
 
     /// Gives a session to every member that has none, and schedules the assignments that are due. A command whose
@@ -265,7 +208,7 @@ impl Shard {
         assignment: Assignment,
     ) -> bool {
         let command = Command::Assign { group: Arc::clone(&group), revision, assignment };
-        match self.propose(term, command).await {
+        match self.log.propose(term, command).await {
             Ok(Ok(_)) => {
                 self.context.metrics.count_rebalance();
                 self.sessions().wake(&group, None);
@@ -334,7 +277,7 @@ impl Shard {
         let metadata = self.context.view.state();
         let partitions = state.deleted_partitions(|partition| metadata.no_longer_exists(partition));
         if !partitions.is_empty() {
-            drop(self.propose(term, Command::ForgetPartitions { partitions }).await);
+            drop(self.log.propose(term, Command::ForgetPartitions { partitions }).await);
         }
         let retention_ms = i64::try_from(self.context.retention.as_millis()).unwrap_or(i64::MAX);
         let now = self.context.peers.retention_time(self.context.retention);
@@ -342,7 +285,7 @@ impl Shard {
         let unread_before = Timestamp::new(now.get().saturating_sub(retention_ms.min(UNREAD_MS_MIN)));
         let deletions = self.unread_offsets(before, unread_before).into_iter().take(CHANGES_AT_ONCE);
         // The next cleanup finds those again that fail.
-        drop(join_all(deletions.map(|command| self.propose(term, command))).await);
+        drop(join_all(deletions.map(|command| self.log.propose(term, command))).await);
         let expired = state.expired(before);
         for group in &expired {
             // The log does not contain members of the classic protocol that have joined since the last rebalance. They
@@ -358,14 +301,14 @@ impl Shard {
                 subject: None,
                 now: self.now(),
             };
-            if !matches!(self.propose(term, command).await, Ok(Ok(_))) {
+            if !matches!(self.log.propose(term, command).await, Ok(Ok(_))) {
                 return;
             }
         }
         if !expired.is_empty() {
             // A classic member may have joined since the check. It gets either all offsets or none, because it fetches
             // them after its generation is stored, and a group with members does not expire.
-            drop(self.propose(term, Command::Expire { before }).await);
+            drop(self.log.propose(term, Command::Expire { before }).await);
         }
     }
 
@@ -400,35 +343,6 @@ impl Shard {
         commands
     }
 
-    pub(super) async fn propose(
-        &self,
-        term: Term,
-        command: Command,
-    ) -> Result<Result<Response, ConsumerGroupError>, ApiError> {
-        let proposed = timeout(CHANGE_TIMEOUT, self.log.propose_in(term, command).boxed()).await;
-        proposed.unwrap_or(Err(varve_replica::ProduceError::CommitUnknown)).map_err(log_error)
-    }
-
-    /// The term in which this node serves the shard. Waits while it prepares to.
-    pub(super) async fn serving_term(&self) -> Result<Term, ApiError> {
-        let mut serving = self.serving.subscribe();
-        if let Some(term) = *serving.borrow_and_update() {
-            return Ok(term);
-        }
-        let leader = self.log.progress().leader;
-        if leader == Some(self.context.view.this())
-            && let Ok(Ok(term)) = timeout(TAKEOVER_TIMEOUT, serving.wait_for(Option::is_some)).await
-            && let Some(term) = *term
-        {
-            return Ok(term);
-        }
-        let message = "this server does not lead the shard of the consumer group";
-        Err(match leader.filter(|leader| *leader != self.context.view.this()) {
-            Some(leader) => ApiError::new(Reason::NotLeader, message).with(meta::LEADER_ID, leader),
-            None => ApiError::new(Reason::NoLeader, message),
-        })
-    }
-
     /// Serves a request for a group of this shard.
     ///
     /// # Errors
@@ -438,14 +352,14 @@ impl Shard {
         group: &Arc<str>,
         request: GroupRequest,
     ) -> Result<GroupAnswer, ApiError> {
-        let term = self.serving_term().await?;
+        let term = self.log.serving_term().await?;
         match request {
             GroupRequest::Heartbeat { id, heartbeat, wait_ms } => {
                 let wait = Duration::from_millis(wait_ms).min(GROUP_POLL_MAX);
                 self.heartbeat(term, id, &heartbeat, wait).await.map(GroupAnswer::Member)
             }
             GroupRequest::Offsets { partitions } => {
-                self.confirm_leadership().await?;
+                self.log.barrier().await?;
                 let state = self.log.state();
                 let Some(group) = state.get(group) else { return Ok(GroupAnswer::Offsets(BTreeMap::new())) };
                 let wanted = match partitions {
@@ -456,7 +370,7 @@ impl Shard {
                 Ok(GroupAnswer::Offsets(found.collect()))
             }
             GroupRequest::Describe => {
-                self.confirm_leadership().await?;
+                self.log.barrier().await?;
                 let stored = self.log.state().get(group).cloned();
                 let state = self.classic_state(group);
                 // The log does not know a group before the end of its first rebalance.
@@ -506,11 +420,6 @@ impl Shard {
         }
     }
 
-    /// Must succeed before the state is read: a former leader would answer with old offsets.
-    async fn confirm_leadership(&self) -> Result<(), ApiError> {
-        self.log.linearize().boxed().await.map_err(|_| no_leader())
-    }
-
     /// Removes a member from its group.
     async fn leave(
         &self,
@@ -540,7 +449,7 @@ impl Shard {
 
     /// Commits a change of a group.
     async fn change(&self, term: Term, group: &str, command: Command) -> Result<Response, ApiError> {
-        let response = self.propose(term, command).await?;
+        let response = self.log.propose(term, command).await?;
         response.map_err(|error| consumer_group_error(group, error))
     }
 
@@ -601,7 +510,6 @@ impl Shard {
     ) -> Result<MemberState, ApiError> {
         let Heartbeat { group, member: id, epoch, owned, .. } = heartbeat;
         let refuse = |error| consumer_group_error(group, error);
-        let mut serving = self.serving.subscribe();
         loop {
             if *epoch == 0 && self.sessions().departed.get(group, id).is_some() {
                 return Err(refuse(ConsumerGroupError::UnknownMember { member: id.to_string() }));
@@ -630,7 +538,7 @@ impl Shard {
                     () = wake.notified() => {}
                     () = sleep_until(until) => {}
                     () = self.context.shutdown.begun() => return Err(Shutdown::error()),
-                    () = term_ended(&mut serving, term) => return Err(no_leader()),
+                    () = self.log.term_ended(term) => return Err(no_leader()),
                 },
                 // Without `wake`, the member does not wait for this answer any more.
                 _ => {
@@ -680,7 +588,7 @@ impl Shard {
         spawn_task(async move {
             let group = Arc::clone(&heartbeat.group);
             let id = Arc::clone(&heartbeat.member);
-            let result = shard.propose(term, Command::Heartbeat(heartbeat)).await;
+            let result = shard.log.propose(term, Command::Heartbeat(heartbeat)).await;
             if let Ok(Ok(response)) = &result {
                 if let Some((_, member)) = member_of(&shard.log.state(), &group, &id) {
                     shard.sessions().extend(&group, &id, member, request, Instant::now());
@@ -734,29 +642,9 @@ impl Drop for WaitingHeartbeat<'_> {
     }
 }
 
-/// A term in which this node serves the shard. Dropping it clears the state that only the leader has, even if the
-/// shard's task is aborted.
-struct ServedTerm<'a>(&'a Shard);
-
-impl Drop for ServedTerm<'_> {
-    fn drop(&mut self) {
-        self.0.serving.send_replace(None);
-        *self.0.sessions() = Sessions::default();
-        *self.0.classic() = None;
-    }
-}
-
-async fn term_ended(serving: &mut watch::Receiver<Option<Term>>, term: Term) {
-    drop(serving.wait_for(|serving| *serving != Some(term)).await);
-}
-
 fn member_of<'a>(groups: &'a Groups, group: &str, id: &str) -> Option<(&'a Members, &'a Member)> {
     let members = groups.get(group)?.members();
     members.get(id).map(|member| (members, member.as_ref()))
-}
-
-pub(super) fn no_leader() -> ApiError {
-    ApiError::new(Reason::NoLeader, "the shard of the consumer group has no leader at present: try again")
 }
 
 type Assignment = Vec<(Arc<str>, Vec<PartitionId>)>;

@@ -12,12 +12,12 @@ use varve_groups::{
 };
 use varve_types::{ApiError, NodeId, Offset, PartitionId, Reason, Timestamp, TopicName, meta};
 
-use super::coordinator::shard_of;
 use super::shard::{CLEANUP_INTERVAL, Shard};
 use super::{
     ClassicGroupError, ClassicState, GroupState, JoinGroup, JoinedGroup, LeaveOptions, MemberHeartbeat,
     MemberIdentity, NamedPartition, OFFSET_METADATA_BYTES_MAX, PartitionOffset, Protocol, SyncGroup,
 };
+use crate::shards::shard_of;
 use crate::test_cluster::{TestCluster, anyone, register, subject, until, within};
 use crate::topics::GROUPS_TOPIC;
 use crate::{Broker, RequestContext};
@@ -33,7 +33,7 @@ impl TestCluster {
             let node = within(self.any().group_coordinator(&anyone(), group)).await.unwrap();
             let broker = &self.brokers[&node];
             let shard = broker.local_shard(group).ok()?;
-            within(shard.serving_term()).await.is_ok().then(|| Arc::clone(broker))
+            within(shard.log.serving_term()).await.is_ok().then(|| Arc::clone(broker))
         };
         until("the group has a coordinator", find).await
     }
@@ -233,7 +233,7 @@ async fn commit_long_ago(broker: &Broker, shard: &Shard, group: &str, topic: &st
         vec![NewOffset { partition, offset: Offset::new(7), leader_epoch: -1, metadata: "".into() }];
     let commit =
         Command::Commit { group: group.into(), member: None, offsets, subject: None, now: Timestamp::new(1) };
-    shard.propose(shard.serving_term().await?, commit).await?.unwrap();
+    shard.log.propose(shard.log.serving_term().await?, commit).await?.unwrap();
     Ok(())
 }
 
@@ -247,7 +247,7 @@ async fn cleanup_keeps_the_offsets_of_a_group_that_a_classic_member_is_joining()
     let mut joining = Box::pin(broker.join_classic_group(&ctx, consumer(dynamic(""), "a")));
     assert!(poll!(&mut joining).is_pending());
     let shard = broker.local_shard(GROUP).unwrap();
-    let term = within(shard.serving_term()).await.unwrap();
+    let term = within(shard.log.serving_term()).await.unwrap();
     for group in [GROUP, "unused"] {
         within(commit_long_ago(&broker, &shard, group, ORDERS)).await.unwrap();
     }
@@ -303,7 +303,7 @@ async fn description_of_a_group_looks_up_the_partitions_of_all_members_at_once()
     let cluster = TestCluster::start(1).await;
     let broker = cluster.coordinator(GROUP).await;
     let shard = broker.local_shard(GROUP).unwrap();
-    let term = within(shard.serving_term()).await.unwrap();
+    let term = within(shard.log.serving_term()).await.unwrap();
     let partition = |number: u64| PartitionId::new(1_000_000 + number);
     let members: Vec<(Arc<str>, PartitionId)> =
         (0..100).map(|number| (format!("m{number}").into(), partition(number))).collect();
@@ -320,7 +320,7 @@ async fn description_of_a_group_looks_up_the_partitions_of_all_members_at_once()
             subject: None,
         };
         let missing = members.iter().filter(|(id, _)| owns_none(id));
-        let heartbeats = missing.map(|(id, _)| shard.propose(term, Command::Heartbeat(heartbeat(id))));
+        let heartbeats = missing.map(|(id, _)| shard.log.propose(term, Command::Heartbeat(heartbeat(id))));
         for changed in within(join_all(heartbeats)).await {
             changed.unwrap().unwrap();
         }
@@ -331,7 +331,7 @@ async fn description_of_a_group_looks_up_the_partitions_of_all_members_at_once()
         let assignment = members.iter().map(|(id, partition)| (Arc::clone(id), vec![*partition])).collect();
         let assign = Command::Assign { group: GROUP.into(), revision, assignment };
         // Refused if the coordinator was faster.
-        drop(within(shard.propose(term, assign)).await.unwrap());
+        drop(within(shard.log.propose(term, assign)).await.unwrap());
         None
     })
     .await;
@@ -842,7 +842,7 @@ async fn offsets_of_a_topic_that_a_running_group_does_not_read_expire() {
     let cluster = TestCluster::start(1).await;
     let broker = start_group_that_has_left_events(&cluster).await;
     let shard = broker.local_shard(GROUP).unwrap();
-    let term = within(shard.serving_term()).await.unwrap();
+    let term = within(shard.log.serving_term()).await.unwrap();
     within(shard.clean_up(term)).await;
     assert_eq!(topics_with_offsets(&broker).await, [EVENTS, ORDERS], "a member that restarts may read it");
     shard.sessions().unread_since.values_mut().for_each(|since| *since = Timestamp::new(1));

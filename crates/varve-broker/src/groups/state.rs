@@ -1,4 +1,4 @@
-//! The replicated log of a shard of the consumer groups.
+//! The replicated state of a shard of the consumer groups.
 
 use std::ops::Deref;
 
@@ -7,32 +7,26 @@ use varve_groups::{
     ASSIGNED_SHARD_BYTES_MAX, Command, ConsumerGroupError, DecodeError, GENERATION_BYTES_MAX, Groups,
     Response, SHARD_BYTES_MAX,
 };
-use varve_replica::{
-    COMMAND_BYTES_MAX, COMMAND_STATE_BYTES_MAX, CommandLog, CommandLogSettings, StateMachine,
-};
+use varve_replica::{COMMAND_BYTES_MAX, StateMachine};
 use varve_types::Timestamp;
+
+use crate::shards::ShardMachine;
 
 /// The groups of a shard as the state machine of a replicated log.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ShardState(Groups);
 
-/// The replicated log of a shard.
-pub(crate) type ShardLog = CommandLog<ShardState>;
-
-// The largest state must fit into a snapshot; otherwise the log could never be truncated. The limits have margins,
-// because one command may bring the state above a limit, and because sizes are approximate.
+// One command may bring the state above the limit for new groups and members. Assignments must still fit then.
 const _: () = assert!(SHARD_BYTES_MAX + COMMAND_BYTES_MAX < ASSIGNED_SHARD_BYTES_MAX);
-const _: () = assert!(ASSIGNED_SHARD_BYTES_MAX + 2 * COMMAND_BYTES_MAX <= COMMAND_STATE_BYTES_MAX);
 // A generation is stored with one command.
 const _: () = assert!(GENERATION_BYTES_MAX + 16 * 1024 < COMMAND_BYTES_MAX);
 
-/// Settings of the log. Commits are small and frequent, and a snapshot may have megabytes, so that snapshots are rarer
-/// than for the metadata.
-pub(crate) fn shard_log_settings() -> CommandLogSettings {
-    CommandLogSettings {
-        snapshot_entries: 100_000,
-        snapshot_bytes: 16 * 1024 * 1024,
-        ..CommandLogSettings::default()
+impl ShardMachine for ShardState {
+    const KEY_NOUN: &str = "consumer group";
+    const BYTES_MAX: usize = ASSIGNED_SHARD_BYTES_MAX;
+
+    fn no_op() -> Command {
+        Command::ForgetPartitions { partitions: Vec::new() }
     }
 }
 
