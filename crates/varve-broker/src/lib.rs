@@ -17,6 +17,8 @@ pub mod fetch;
 mod forward;
 pub mod groups;
 mod health;
+#[cfg(test)]
+mod layers;
 pub mod limits;
 mod local_topics;
 mod memory_budget;
