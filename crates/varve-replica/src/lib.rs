@@ -23,6 +23,7 @@ mod raw_commands;
 mod read;
 mod replica;
 mod settings;
+mod shared_read;
 mod status;
 
 pub use command_log::{CommandLog, StateMachine};
@@ -40,6 +41,7 @@ pub use settings::{
     COMMAND_BYTES_MAX, COMMAND_STATE_BYTES_MAX, CommandLogSettings, IN_FLIGHT_BYTES_MAX, PartitionSettings,
     RaftSettings, RaftTiming,
 };
+pub use shared_read::SharedRead;
 pub use status::{FollowerState, LaggingFollower, PartitionStatus, Progress, RaftMembers};
 
 /// Entry points of the fuzz targets.

@@ -5,7 +5,6 @@
 //! reconciler has published the result.
 
 mod producer_ids;
-mod shared_read;
 
 pub use producer_ids::ProducerIds;
 
@@ -17,13 +16,13 @@ use futures::FutureExt;
 use tokio::time::timeout;
 use varve_authz::Action;
 use varve_controller::{Command, MetadataError, Response, SettingsChange, TopicSettings};
+use varve_replica::SharedRead;
 use varve_types::{ApiError, NodeId, PartitionId, Reason, Timestamp, TopicId, TopicName, meta};
 
-use self::shared_read::SharedRead;
 use crate::access::RequestContext;
 use crate::cluster::{ClusterView, MetadataState};
 use crate::error::{command_error, invalid, metadata_error, timed_out};
-use crate::limits::{CHANGE_TIMEOUT, FIRST_LEADER_TIMEOUT};
+use crate::limits::{CHANGE_TIMEOUT, FIRST_LEADER_TIMEOUT, METADATA_READ_INTERVAL, METADATA_TIMEOUT};
 use crate::local_topics::{LocalTopics, PublishedTopics};
 use crate::metrics::Traffic;
 use crate::shutdown::Shutdown;
@@ -38,7 +37,7 @@ pub struct Topics {
     defaults: TopicDefaults,
     pub(crate) local: LocalTopics,
     /// Shares reads of the metadata between requests for unknown topics.
-    reads: Arc<SharedRead>,
+    reads: Arc<SharedRead<Option<Result<(), ApiError>>>>,
 }
 
 /// A topic to create.
@@ -75,7 +74,7 @@ pub struct TopicChange {
 
 impl Topics {
     pub(crate) fn new(view: ClusterView, defaults: TopicDefaults, local: LocalTopics) -> Self {
-        Self { view, defaults, local, reads: Arc::default() }
+        Self { view, defaults, local, reads: Arc::new(SharedRead::with_interval(METADATA_READ_INTERVAL)) }
     }
 
     /// The node's defaults.
@@ -278,7 +277,7 @@ impl Topics {
             self.view.metadata.linearize().boxed().await.map_err(|_| no_controller())?;
             self.wait_until_published().await
         };
-        self.reads.run(read).await.unwrap_or_else(|| Err(no_controller()))
+        self.reads.run_within(METADATA_TIMEOUT, read).await.unwrap_or_else(|| Err(no_controller()))
     }
 
     /// Waits until the topics of the current metadata are published.

@@ -3,14 +3,13 @@
 use super::group::RaftGroup;
 use super::messages::{Request, Response};
 use super::proposer::RETRY_PAUSE;
-use crate::RaftGroupError;
 use crate::status::CommitState;
+use crate::{RaftGroupError, SharedRead};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use openraft::ReadPolicy;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-use tokio::sync::{Mutex, watch};
+use tokio::sync::watch;
 use tokio::time::Instant;
 use varve_types::Index;
 
@@ -21,34 +20,7 @@ const READ_INDEX_AGE_MAX: Duration = Duration::from_secs(10);
 
 /// The read index requests of a replica to its leader. At most one is in progress, and all reads that began before it
 /// share its answer. Thousands of requests would delay the heartbeats on the same connection.
-#[derive(Debug, Default)]
-pub(super) struct ReadIndexRequests {
-    /// Number of requests that have begun.
-    begun: AtomicU64,
-    /// The number of the last answered request, and its answer. Locked while a request is in progress.
-    last: Mutex<Option<(u64, Result<Index, RaftGroupError>)>>,
-}
-
-impl ReadIndexRequests {
-    /// Sends a request, unless another read sends one after this call: both reads then share its answer.
-    async fn send_or_share(
-        &self,
-        request: impl Future<Output = Result<Index, RaftGroupError>>,
-    ) -> Result<Index, RaftGroupError> {
-        let begun_before = self.begun.load(Ordering::SeqCst);
-        let mut last = self.last.lock().await;
-        // Another read may have sent a request while this one waited for the lock.
-        if let Some((number, answer)) = &*last
-            && *number > begun_before
-        {
-            return answer.clone();
-        }
-        let number = self.begun.fetch_add(1, Ordering::SeqCst) + 1;
-        let answer = request.await;
-        *last = Some((number, answer.clone()));
-        answer
-    }
-}
+pub(super) type ReadIndexRequests = SharedRead<Result<Index, RaftGroupError>>;
 
 impl RaftGroup {
     /// Returns once this replica has applied all entries that were committed before this call.
@@ -70,7 +42,7 @@ impl RaftGroup {
             if let Some(index) = self.own_read_index().await {
                 return Ok(index);
             }
-            match self.read_index_requests.send_or_share(self.request_read_index()).await {
+            match self.read_index_requests.run(self.request_read_index()).await {
                 Err(RaftGroupError::NotLeader { .. }) if since.elapsed() < READ_INDEX_TIMEOUT => {
                     tokio::time::sleep(RETRY_PAUSE).await;
                 }
@@ -130,7 +102,7 @@ where
 #[cfg(test)]
 mod tests {
     use super::*;
-    use futures::future::join_all;
+    use std::sync::atomic::{AtomicU64, Ordering};
 
     #[tokio::test(start_paused = true)]
     async fn a_read_does_not_wait_for_an_index_that_was_lost_with_its_leader() {
@@ -143,25 +115,5 @@ mod tests {
         };
         let read = wait_for_read_index(applied.subscribe(), request);
         tokio::time::timeout(Duration::from_secs(60), read).await.expect("the read ends").unwrap();
-    }
-
-    #[tokio::test]
-    async fn waiting_reads_share_the_next_request() {
-        let requests = ReadIndexRequests::default();
-        let sent = AtomicU64::new(0);
-        let request = || async {
-            let number = sent.fetch_add(1, Ordering::Relaxed) + 1;
-            tokio::task::yield_now().await;
-            Ok(Index::new(number))
-        };
-        let answers = join_all((0..100).map(|_| requests.send_or_share(request()))).await;
-        let answers: Vec<u64> = answers.into_iter().map(|answer| answer.unwrap().get()).collect();
-        assert_eq!(answers[0], 1);
-        assert!(answers[1..].iter().all(|answer| *answer == 2), "the others began during the first request");
-        assert_eq!(
-            requests.send_or_share(request()).await.unwrap().get(),
-            3,
-            "an old answer is not used again"
-        );
     }
 }
