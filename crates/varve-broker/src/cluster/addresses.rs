@@ -12,9 +12,10 @@ use varve_net::PeerAddresses;
 use varve_storage::Storage;
 use varve_types::NodeId;
 
+use super::changes::next_change;
 use super::identity::{KnownPeer, NodeFile, NodeIdentity};
 use super::members::GossipMembers;
-use super::metadata::MetadataState;
+use super::state::MetadataState;
 
 /// Pause after a write to the data directory, in which further changes are collected.
 const WRITE_PAUSE: Duration = Duration::from_millis(200);
@@ -118,13 +119,6 @@ impl AddressBook {
     pub(super) fn peers(&self, this: NodeId) -> Vec<KnownPeer> {
         let known = self.known.read().unwrap_or_else(PoisonError::into_inner);
         known.values().filter(|peer| peer.id != this).cloned().collect()
-    }
-}
-
-/// Waits for the next change of a watch. Never returns once the sender is gone, so that a loop around it does not spin.
-pub async fn next_change<T>(watch: &mut watch::Receiver<T>) {
-    if watch.changed().await.is_err() {
-        std::future::pending::<()>().await;
     }
 }
 

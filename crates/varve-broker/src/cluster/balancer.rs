@@ -10,8 +10,8 @@ use varve_controller::{Command, Liveness, Metadata, Node, NodeState, controller_
 use varve_replica::{FollowerState, Partition, RaftGroupError, RaftMembers};
 use varve_types::{NodeId, PartitionId};
 
-use super::addresses::next_change;
-use super::metadata::MetadataLog;
+use super::changes::next_change;
+use super::state::MetadataLog;
 use super::view::ClusterView;
 
 /// How often the cluster is checked while nothing changes.

@@ -11,7 +11,7 @@ use varve_controller::FeatureLevel;
 use varve_env::Entropy;
 use varve_types::{ApiError, NodeId, Reason};
 
-use super::addresses::next_change;
+use super::changes::next_change;
 use super::error::ClusterError;
 use super::identity::{KnownPeer, NodeFile, NodeIdentity};
 use super::members::{GossipMembers, MemberNode};

@@ -9,7 +9,7 @@ use tokio::time::timeout;
 use varve_gossip::{Member, MemberStatus, Membership, Tags, TagsError};
 use varve_types::NodeId;
 
-use super::addresses::next_change;
+use super::changes::next_change;
 use super::identity::NodeIdentity;
 
 /// Names of the tags that nodes publish by gossip.

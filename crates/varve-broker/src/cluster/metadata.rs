@@ -5,81 +5,23 @@
 //! has everything that was committed (`docs/raft.md`). Therefore a copy is only replaced while another node leads the
 //! controller.
 
-use std::ops::Deref;
 use std::path::Path;
 use std::time::Duration;
 
-use bytes::Bytes;
 use tokio::time::{Instant, sleep, timeout};
-use varve_controller::{Command, DecodeError, Metadata, MetadataError, Response};
+use varve_controller::Metadata;
 use varve_env::Env;
-use varve_replica::{
-    CommandLog, OpenReplicaError, Peers, RaftSettings, RaftTiming, StateMachine, read_state,
-};
+use varve_replica::{OpenReplicaError, Peers, RaftSettings, RaftTiming, read_state};
 use varve_storage::{Finding, OpenError, ReadOnlyStorage, Storage};
-use varve_types::{NodeId, PartitionId, Timestamp};
+use varve_types::{NodeId, PartitionId};
 
 use super::addresses::AddressBook;
 use super::error::ClusterError;
 use super::identity::{FOUNDER, NodeIdentity};
 use super::join::ClusterClient;
+use super::state::{MetadataLog, MetadataState};
 use super::view::{ClusterInfo, ClusterView};
 use crate::limits::METADATA_QUARANTINES_MAX;
-
-/// The cluster's metadata as the state machine of a replicated log.
-#[derive(Clone, Debug, Default)]
-pub struct MetadataState(Metadata);
-
-/// The replicated log of the metadata.
-pub type MetadataLog = CommandLog<MetadataState>;
-
-impl Deref for MetadataState {
-    type Target = Metadata;
-
-    fn deref(&self) -> &Metadata {
-        &self.0
-    }
-}
-
-impl StateMachine for MetadataState {
-    type Command = Command;
-    type Response = Result<Response, MetadataError>;
-    type DecodeError = DecodeError;
-
-    fn encode(command: &Command) -> Bytes {
-        command.encode().into()
-    }
-
-    fn decode(bytes: &[u8]) -> Result<Command, DecodeError> {
-        Command::decode(bytes)
-    }
-
-    fn admit(&self, command: &Command) -> Result<(), Self::Response> {
-        self.0.admit(command).map_err(Err)
-    }
-
-    fn apply(&mut self, mut command: Command, append_time: Timestamp) -> Self::Response {
-        // Commands get their time here, because the clock of the node that has created them may be wrong.
-        match &mut command {
-            Command::CreateTopic { created_ms, .. } | Command::CreateGroupsTopic { created_ms, .. } => {
-                *created_ms = append_time;
-            }
-            Command::MaintainNode { started_ms, .. } => *started_ms = append_time,
-            Command::SetUser { user, .. } => user.password_set_ms = append_time,
-            Command::SetVerifiers { password_set_ms, .. } => *password_set_ms = append_time,
-            _ => {}
-        }
-        self.0.apply(&command)
-    }
-
-    fn snapshot(&self) -> Bytes {
-        self.0.encode().into()
-    }
-
-    fn restore(snapshot: &[u8]) -> Result<Self, DecodeError> {
-        Metadata::decode(snapshot).map(Self)
-    }
-}
 
 /// Reads the metadata in the data directory of a stopped node, with changes that may not be committed. Damage is passed
 /// to `report`, and the changes after it are missing. Blocks.
@@ -358,6 +300,10 @@ pub async fn quarantine_damaged_metadata(
 
 #[cfg(test)]
 mod tests {
+    use varve_controller::Command;
+    use varve_replica::StateMachine;
+    use varve_types::Timestamp;
+
     use super::*;
     use crate::cluster::ServerInfo;
     use crate::test_cluster::{NO_ADDR, TestCluster};

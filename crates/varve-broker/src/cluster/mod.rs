@@ -2,11 +2,12 @@
 //!
 //! - `members`: which nodes are alive, by gossip; `addresses`: where they are reached; `view`: both with the metadata.
 //! - `identity`, `join`, `registration`: how a node joins, returns after a restart, and detects that it was removed.
-//! - `metadata`: this node's copy of the cluster's metadata; `recovery`: how it continues without a majority.
+//! - `state`: the cluster's metadata; `metadata`: this node's copy; `recovery`: how it continues without a majority.
 //! - `balancer`: on the controller's leader, places replicas and chooses the controller's voters.
 
 mod addresses;
 mod balancer;
+mod changes;
 mod error;
 mod identity;
 mod join;
@@ -14,16 +15,19 @@ mod members;
 mod metadata;
 mod recovery;
 mod registration;
+mod state;
 mod view;
 
-pub use addresses::{AddressBook, next_change};
+pub use addresses::AddressBook;
+pub use changes::next_change;
 pub use error::ClusterError;
 pub use identity::{FOUNDER, KnownPeer, NodeFile, NodeIdentity};
 pub use join::{ClusterClient, InitRequest, JoinedCluster, NodeRegistration, join_or_create};
 pub use members::{GossipMembers, MemberNode};
-pub use metadata::{MetadataLog, MetadataOpener, MetadataState, quarantine_damaged_metadata, read_metadata};
+pub use metadata::{MetadataOpener, quarantine_damaged_metadata, read_metadata};
 pub use recovery::ControllerRecovery;
 pub use registration::{Removal, check_identity, register, wait_for_removal};
+pub use state::{MetadataLog, MetadataState};
 pub use view::{ClusterInfo, ClusterView, ServerInfo, ServerList};
 
 pub(crate) use balancer::hand_over;

@@ -8,8 +8,8 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use varve_controller::{Command, Node, NodeState};
 use varve_types::{NodeId, Reason};
 
-use super::addresses::next_change;
 use super::balancer::is_reachable;
+use super::changes::next_change;
 use super::error::ClusterError;
 use super::identity::{FOUNDER, NodeIdentity};
 use super::join::{ClusterClient, NodeRegistration};

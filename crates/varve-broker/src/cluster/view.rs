@@ -11,10 +11,11 @@ use varve_controller::{FeatureLevel, Liveness, Metadata, Node, NodeState};
 use varve_gossip::MemberStatus;
 use varve_types::{ApiError, NodeId, PartitionId, Reason, Timestamp, meta};
 
-use super::addresses::{AddressBook, next_change};
+use super::addresses::AddressBook;
+use super::changes::next_change;
 use super::identity::NodeIdentity;
 use super::members::{GossipMembers, MemberNode};
-use super::metadata::{MetadataLog, MetadataState};
+use super::state::{MetadataLog, MetadataState};
 use crate::shutdown::Shutdown;
 
 /// The cluster as this node knows it: the metadata, the live nodes and their addresses. A clone is another handle.

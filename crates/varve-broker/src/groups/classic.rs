@@ -15,9 +15,10 @@ use varve_groups::{
 };
 use varve_types::{ApiError, NodeId, Reason, Term, TopicName};
 
-use super::coordinator::{PartitionOffset, group_name};
+use super::coordinator::group_name;
 use super::error::no_leader;
 use super::shard::Shard;
+use super::types::PartitionOffset;
 use crate::access::RequestContext;
 use crate::broker::Broker;
 use crate::shards::{RETRY_PAUSE, shard_of};

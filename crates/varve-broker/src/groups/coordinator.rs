@@ -9,17 +9,18 @@ use std::time::Duration;
 use varve_authz::{Action, Object};
 use varve_controller::PARTITIONS_MAX;
 use varve_groups::{
-    Assignor, CommittedOffset, CommittingMember, ConsumerGroupError, Heartbeat, MEMBER_ID_BYTES_MAX, Member,
-    NewOffset, SUBSCRIBED_TOPICS_MAX, Subscription,
+    CommittedOffset, CommittingMember, ConsumerGroupError, Heartbeat, MEMBER_ID_BYTES_MAX, Member, NewOffset,
+    SUBSCRIBED_TOPICS_MAX, Subscription,
 };
 use varve_types::{
-    ApiError, GROUP_SESSION_TIMEOUT_MAX, GROUP_SESSION_TIMEOUT_MIN, NodeId, Offset, PartitionId, Reason,
-    TopicName, meta,
+    ApiError, GROUP_SESSION_TIMEOUT_MAX, GROUP_SESSION_TIMEOUT_MIN, NodeId, PartitionId, Reason, TopicName,
+    meta,
 };
 
 use super::error::{consumer_group_error, no_leader};
 use super::request::{GroupAnswer, GroupRequest, LeaveOptions};
 use super::shard::Shard;
+use super::types::{MemberAssignment, MemberHeartbeat, NamedPartition, PartitionOffset};
 use crate::access::RequestContext;
 use crate::broker::Broker;
 use crate::error::invalid;
@@ -28,73 +29,6 @@ use crate::limits::{CHANGE_TIMEOUT, GROUP_POLL_MAX, GROUP_REBALANCE_TIMEOUT_MIN}
 use crate::local_topics::{Topic, TopicPartition};
 use crate::shards::shard_of;
 use crate::topics::GROUPS_TOPIC;
-
-/// A partition, as a client names it.
-#[derive(Clone, Debug)]
-pub struct NamedPartition {
-    /// The topic.
-    pub topic: TopicName,
-    /// The topic's id, so that a topic with the same name is not taken for one that was deleted; may be empty.
-    pub topic_id: String,
-    /// The partition.
-    pub partition: u32,
-}
-
-/// A heartbeat, as a client sends it.
-#[derive(Clone, Debug)]
-pub struct MemberHeartbeat {
-    /// The group.
-    pub group: String,
-    /// The member's id, which the client chooses at random each time it joins.
-    pub member: String,
-    /// The instance id of a static member.
-    pub instance: Option<String>,
-    /// The epoch of the last answer; 0 to join.
-    pub epoch: u32,
-    /// The topics that it subscribes to. `None` leaves them as they are. To join, a member names topics or a pattern.
-    pub topics: Option<Vec<TopicName>>,
-    /// A regular expression: the member also subscribes to all topics whose whole name matches, new ones included.
-    /// `None` leaves it as it is, and an empty one removes it. The node that receives a heartbeat evaluates the
-    /// stored pattern again, which only the coordinator is sure to have. Patterns are therefore only for clients that
-    /// connect to the coordinator, as Kafka's do.
-    pub pattern: Option<String>,
-    /// The assignor that it asks for.
-    pub assignor: Option<Assignor>,
-    /// After this time without a heartbeat the member is removed.
-    pub session_timeout: Duration,
-    /// How long the member may take to give up partitions.
-    pub rebalance_timeout: Duration,
-    /// The client id, for display.
-    pub client_id: String,
-    /// The address of the client, for display.
-    pub client_host: String,
-    /// The partitions that it owns. `None` only confirms the release of partitions whose topics were deleted.
-    pub owned: Option<Vec<NamedPartition>>,
-    /// How long the answer may wait for a change of the member's partitions.
-    pub wait: Duration,
-}
-
-/// The partitions of a member.
-#[derive(Clone, Debug)]
-pub struct MemberAssignment {
-    /// The epoch for the next heartbeat and commits.
-    pub epoch: u32,
-    /// The partitions that it owns. It has to give up all others.
-    pub partitions: Vec<TopicPartition>,
-}
-
-/// An offset to commit.
-#[derive(Clone, Debug)]
-pub struct PartitionOffset {
-    /// The partition.
-    pub target: NamedPartition,
-    /// The offset of the next record to read. [`Offset::MAX`] deletes the stored offset.
-    pub offset: Offset,
-    /// Kafka's leader epoch of the last record read; -1 if unknown.
-    pub leader_epoch: i32,
-    /// Text stored by the client.
-    pub metadata: String,
-}
 
 impl Broker {
     /// Handles a member's heartbeat. The member joins with epoch 0. The answer comes as soon as the member's partitions

@@ -6,69 +6,19 @@ use std::sync::Arc;
 use futures::future::join_all;
 use varve_authz::{Action, Object};
 use varve_groups::{
-    Assignor, CONSUMER_PROTOCOL_TYPE, ClassicState, Generation, GenerationMember, Group, Member,
-    assigned_partitions, subscribed_topics,
+    Assignor, CONSUMER_PROTOCOL_TYPE, Generation, GenerationMember, Group, Member, assigned_partitions,
+    subscribed_topics,
 };
 use varve_types::{ApiError, Offset, PartitionId, Timestamp};
 
 use super::coordinator::{group_name, sort_partitions, unexpected_answer};
-use super::metrics::LedGroup;
+use super::measure::LedGroup;
 use super::request::{GroupAnswer, GroupRequest, GroupSummary};
+use super::types::GroupState;
 use crate::access::RequestContext;
 use crate::broker::Broker;
 use crate::local_topics::{Replica, TopicPartition};
 use crate::topics::GROUPS_TOPIC;
-
-/// The state of a group, and the protocol that its members use.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum GroupState {
-    /// The members use Kafka's classic protocol, or there are none.
-    Classic(ClassicState),
-    /// The members use the protocol of KIP-848.
-    Consumer {
-        /// Whether every member owns the partitions that it should.
-        is_settled: bool,
-    },
-}
-
-impl GroupState {
-    pub(super) fn new(group: &Group, classic: ClassicState) -> Self {
-        match group.members().is_empty() {
-            true => Self::Classic(classic),
-            false => Self::Consumer { is_settled: group.members().are_settled() },
-        }
-    }
-
-    /// Whether every member has the partitions that it should.
-    #[must_use]
-    pub fn is_settled(self) -> bool {
-        match self {
-            Self::Classic(state) => matches!(state, ClassicState::Empty | ClassicState::Stable),
-            Self::Consumer { is_settled } => is_settled,
-        }
-    }
-
-    /// The name that Kafka gives to the state.
-    #[must_use]
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Classic(ClassicState::Empty) => "Empty",
-            Self::Classic(ClassicState::PreparingRebalance) => "PreparingRebalance",
-            Self::Classic(ClassicState::CompletingRebalance) => "CompletingRebalance",
-            Self::Classic(ClassicState::Stable) | Self::Consumer { is_settled: true } => "Stable",
-            Self::Consumer { is_settled: false } => "Reconciling",
-        }
-    }
-
-    /// The name that Kafka gives to the protocol.
-    #[must_use]
-    pub fn group_type(self) -> &'static str {
-        match self {
-            Self::Classic(_) => "classic",
-            Self::Consumer { .. } => "consumer",
-        }
-    }
-}
 
 /// A group that this node coordinates.
 #[derive(Clone, Debug, PartialEq, Eq)]

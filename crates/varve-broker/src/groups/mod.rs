@@ -10,6 +10,7 @@ mod coordinator;
 mod describe;
 mod error;
 mod lag;
+mod measure;
 mod metrics;
 mod pattern;
 mod request;
@@ -18,19 +19,20 @@ mod shard;
 mod state;
 #[cfg(test)]
 mod tests;
+mod types;
 
-pub use coordinator::{MemberAssignment, MemberHeartbeat, NamedPartition, PartitionOffset};
-pub use describe::{CommittedPosition, CoordinatedGroup, GroupDescription, GroupMember, GroupState};
+pub use describe::{CommittedPosition, CoordinatedGroup, GroupDescription, GroupMember};
 pub use lag::PartitionLag;
 pub use metrics::{GroupLag, GroupMetrics, ShardUsage};
 pub use request::{GroupSummary, LeaveOptions};
+pub use types::{GroupState, MemberAssignment, MemberHeartbeat, NamedPartition, PartitionOffset};
 pub use varve_groups::{
     Assignor, CLASSIC_SESSION_TIMEOUT_MS, CONSUMER_PROTOCOL_TYPE, ClassicGroupError, ClassicState,
     CommittedOffset, CommittingMember, JoinGroup, JoinedGroup, JoinedMember, MemberIdentity,
     OFFSET_METADATA_BYTES_MAX, Protocol, SyncGroup, SyncedGroup, encode_assignment, encode_subscription,
 };
 
-pub(crate) use metrics::measure_groups;
+pub(crate) use measure::measure_groups;
 pub(crate) use pattern::PatternCache;
 pub(crate) use request::GroupRequest;
 pub(crate) use shard::{Shard, ShardContext};

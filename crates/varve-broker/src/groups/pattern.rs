@@ -8,7 +8,7 @@ use varve_authz::{Action, Object};
 use varve_groups::{PATTERN_BYTES_MAX, SUBSCRIBED_TOPICS_MAX, Subscription};
 use varve_types::{ApiError, TopicName};
 
-use super::coordinator::MemberHeartbeat;
+use super::types::MemberHeartbeat;
 use crate::cpu_pool::Effort;
 use crate::error::invalid;
 use crate::local_topics::TopicMap;

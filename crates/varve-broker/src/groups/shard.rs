@@ -23,12 +23,12 @@ use varve_replica::Peers;
 use varve_types::{ApiError, PartitionId, Reason, Term, Timestamp};
 
 use super::classic::ClassicCoordinator;
-use super::describe::GroupState;
 use super::error::{consumer_group_error, no_leader};
 use super::metrics::GroupMetrics;
 use super::request::{GroupAnswer, GroupRequest, GroupSummary, LeaveOptions, MemberState};
 use super::sessions::{ExpiredMember, Sessions};
 use super::state::ShardState;
+use super::types::GroupState;
 use crate::cluster::{ClusterView, next_change};
 use crate::limits::GROUP_POLL_MAX;
 use crate::shards::{RETRY_PAUSE, ShardLog, ShardService};
