@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use regex::Regex;
 
@@ -16,33 +16,91 @@ const LAYERS: [&[&str]; 6] = [
     &["cluster_health", "broker", "peer_service"],
 ];
 
-/// The only exception: this module and the later ones may use the type `Broker`, since requests are its methods. Each of
+/// The only exception to that order: this module and the later ones may use the type `Broker`, since requests are its methods. Each of
 /// its methods and fields counts as a part of the module that defines the method, or the type of the field.
 const FIRST_USER_OF_BROKER: &str = "route";
 
+/// The only files of one directory that may import each other: both contain methods of `Shard`.
+const ALLOWED_CIRCLE: (&str, &str) = ("groups/shard", "groups/classic");
+
 #[test]
 fn modules_only_use_earlier_ones() {
-    let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
-    let lib = fs::read_to_string(src.join("lib.rs")).unwrap();
-    let order = LAYERS.concat();
+    let lib = fs::read_to_string(src().join("lib.rs")).unwrap();
     let declared = captures(r"(?m)^(#\[cfg\(test\)\]\n)?(?:pub\S* )?mod (\w+);", &lib);
     let declared = declared.iter().filter(|[only_tests, _]| only_tests.is_empty()).map(|[_, name]| *name);
     assert_eq!(
         BTreeSet::from_iter(declared),
-        BTreeSet::from_iter(order.clone()),
+        BTreeSet::from_iter(LAYERS.concat()),
         "list each module in LAYERS"
     );
+    let violations = violations(&read_modules());
+    assert!(
+        violations.is_empty(),
+        "move these to a lower layer, or pass them in from above: {violations:#?}"
+    );
+}
 
+#[test]
+fn indirect_uses_are_found() {
+    let mut code = read_modules();
+    code.insert("users", "use crate::{Broker, cluster::ClusterView};".to_owned());
+    code.insert("health", "crate::PeerService::new(peers)".to_owned());
+    code.insert("route", "impl Broker {\n    self.groups;\n}\nbroker.trim()".to_owned());
+    let expected = [
+        "`health` uses `PeerService` of `peer_service`",
+        "`route` uses `groups` of `shards`",
+        "`route` uses `trim` of `admin`",
+        "`users` uses `Broker` of `broker`",
+    ];
+    let found = violations(&code);
+    assert!(expected.iter().all(|violation| found.contains(*violation)), "{found:#?}");
+}
+
+#[test]
+fn files_of_a_directory_do_not_import_each_other_in_a_circle() {
+    let mut imports = BTreeSet::new();
+    for module in LAYERS.concat() {
+        for file in fs::read_dir(src().join(module)).into_iter().flatten() {
+            let path = file.unwrap().path().with_extension("");
+            if path.ends_with("mod") {
+                continue;
+            }
+            let name = format!("{module}/{}", path.file_name().unwrap().display());
+            for [sibling] in captures(r"\bsuper::(\w+)", &read_code(&path, 2)) {
+                imports.insert((name.clone(), format!("{module}/{sibling}")));
+            }
+        }
+    }
+    assert!(imports.remove(&(ALLOWED_CIRCLE.0.to_owned(), ALLOWED_CIRCLE.1.to_owned())));
+    // Removes the imports of files that import nothing. Only circles remain, and the files that use them.
+    let leads_on =
+        |to: &String, imports: &BTreeSet<(String, String)>| imports.iter().any(|(from, _)| from == to);
+    while let Some(last) = imports.iter().find(|(_, to)| !leads_on(to, &imports)).cloned() {
+        imports.remove(&last);
+    }
+    assert!(imports.is_empty(), "these imports contain a circle: {imports:?}");
+}
+
+fn src() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("src")
+}
+
+fn read_modules() -> BTreeMap<&'static str, String> {
+    LAYERS.concat().into_iter().map(|module| (module, read_code(&src().join(module), 1))).collect()
+}
+
+/// What modules use of later ones: by a path, by a re-export of `lib.rs`, or as a member of `Broker`.
+fn violations(code: &BTreeMap<&str, String>) -> BTreeSet<String> {
+    let lib = fs::read_to_string(src().join("lib.rs")).unwrap();
     let mut re_exported = BTreeMap::new();
     for [module, items] in captures(r"use (?:crate::|self::)?(\w+)::([^;]+);", &lib) {
         re_exported.extend(words(items).map(|item| (item, module)));
     }
-    let code: BTreeMap<&str, String> =
-        order.iter().map(|module| (*module, read_code(&src.join(module), 1))).collect();
-    let members = broker_members(&code);
+    let order = LAYERS.concat();
+    let members = broker_members(code);
     let rank = |module: &str| order.iter().position(|listed| *listed == module);
     let mut violations = BTreeSet::new();
-    for (module, code) in &code {
+    for (module, code) in code {
         let may_use_broker = rank(module) >= rank(FIRST_USER_OF_BROKER);
         let mut used = Vec::new();
         for [path] in captures(r"\bcrate::((?:\w+::)*(?:\{[^;]*\}|\w+|\*))", code) {
@@ -64,10 +122,7 @@ fn modules_only_use_earlier_ones() {
             violations.insert(format!("`{module}` uses `{name}` of `{owner}`"));
         }
     }
-    assert!(
-        violations.is_empty(),
-        "move these to a lower layer, or pass them in from above: {violations:#?}"
-    );
+    violations
 }
 
 const IMPL_BROKER: &str = r"(?ms)^impl Broker \{(.*?)^\}";
