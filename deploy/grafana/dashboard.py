@@ -792,7 +792,7 @@ def dashboard():
         "id": None,
         "uid": "varve",
         "title": "Varve",
-        "description": "Each panel has its normal value, and what to do otherwise. docs/operations.md explains the alerts.",
+        "description": "Each panel has its normal value, and what to do otherwise. docs/alerts.md explains the alerts.",
         "tags": ["varve"],
         "schemaVersion": 41,
         "version": 1,

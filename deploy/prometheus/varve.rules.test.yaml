@@ -1026,7 +1026,7 @@ tests:
               description: >-
                 A consume stream of the topic events is this far behind the end of its partition. This is normal for consumers that read
                 old records on purpose.
-              runbook_url: docs/operations.md#varvestreamlags
+              runbook_url: docs/alerts.md#varvestreamlags
       - eval_time: 15m
         alertname: VarveDiskLow
         exp_alerts:
@@ -1035,7 +1035,7 @@ tests:
               summary: Only 5% of the disk of a is free.
               description: >-
                 If another node is lost, there may be no space for its replicas.
-              runbook_url: docs/operations.md#varvedisklow
+              runbook_url: docs/alerts.md#varvedisklow
       - eval_time: 15m
         alertname: VarvePartitionsLeaderless
         exp_alerts:
@@ -1045,4 +1045,4 @@ tests:
               description: >-
                 They accept no records, and linearizable reads fail. An election takes a second or two, but these partitions have had no
                 leader for a minute.
-              runbook_url: docs/operations.md#varvepartitionsleaderless
+              runbook_url: docs/alerts.md#varvepartitionsleaderless

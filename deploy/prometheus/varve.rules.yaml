@@ -1,4 +1,4 @@
-# Prometheus rules for Varve: recording rules, and the alerts of docs/operations.md.
+# Prometheus rules for Varve: recording rules, and the alerts of docs/alerts.md.
 #
 # The name of the scrape job must contain `varve`. All rules group by job, cluster and namespace, so that one Prometheus can monitor
 # several clusters. `cluster` is a label that you can add. `namespace` and `pod` come from Kubernetes. Each of them may be missing.
@@ -6,7 +6,7 @@
 # Severities: critical, act immediately; warning, act today; info, no action is needed.
 #
 # deploy/prometheus/varve.rules.test.yaml has a test for each alert, and .ci/rules runs them. A test in crates/varve-telemetry checks
-# that all metrics and labels exist, and that docs/operations.md has a heading for each alert.
+# that all metrics and labels exist, and that docs/alerts.md has a heading for each alert.
 
 groups:
   - name: varve.recorded
@@ -97,7 +97,7 @@ groups:
           description: >-
             No job whose name contains varve has a target, so no other alert for Varve can fire. Check the targets and the name of
             the job.
-          runbook_url: docs/operations.md#varveabsent
+          runbook_url: docs/alerts.md#varveabsent
 
       - alert: VarveMajorityDown
         expr: |-
@@ -110,7 +110,7 @@ groups:
           summary: At least half of the nodes of {{ $labels.job }} are down.
           description: >-
             {{ $value }} nodes do not answer Prometheus. Partitions without a majority of their replicas accept no records.
-          runbook_url: docs/operations.md#varvemajoritydown
+          runbook_url: docs/alerts.md#varvemajoritydown
 
       # Nodes that wait for a leader of the controller are only visible in their health checks. Other failed checks do not make a node unready.
       - alert: VarveMajorityNotReady
@@ -127,7 +127,7 @@ groups:
           description: >-
             {{ $value }} nodes run, but have not been ready for three minutes. Partitions that need them for a majority accept no
             records.
-          runbook_url: docs/operations.md#varvemajoritynotready
+          runbook_url: docs/alerts.md#varvemajoritynotready
 
       - alert: VarveNodeDown
         expr: up{job=~".*varve.*"} == 0
@@ -139,7 +139,7 @@ groups:
           description: >-
             {{ $labels.instance }} has not answered Prometheus for three minutes. The other nodes continue. After
             replacement-delay they create new copies of its replicas, if there are enough nodes.
-          runbook_url: docs/operations.md#varvenodedown
+          runbook_url: docs/alerts.md#varvenodedown
 
       - alert: VarveNotHealthy
         expr: min by (job, cluster, namespace, pod, instance, check) (varve_health) == 0
@@ -151,7 +151,7 @@ groups:
           description: >-
             {{ $labels.instance }} runs, but its health check {{ $labels.check }} has failed for five minutes. The reason is at
             /readyz.
-          runbook_url: docs/operations.md#varvenothealthy
+          runbook_url: docs/alerts.md#varvenothealthy
 
       - alert: VarveRestartsOften
         expr: max by (job, cluster, namespace, pod, instance) (resets(process_uptime_seconds[1h])) > 3
@@ -162,7 +162,7 @@ groups:
           description: >-
             The process of {{ $labels.instance }} exits again and again. The last lines of its log before each start have the
             reason.
-          runbook_url: docs/operations.md#varverestartsoften
+          runbook_url: docs/alerts.md#varverestartsoften
 
       - alert: VarveGossipMembersFailed
         expr: max by (job, cluster, namespace) (varve_gossip_members{state="failed"}) > 0
@@ -173,7 +173,7 @@ groups:
           summary: "Nodes of {{ $labels.job }} that gossip cannot reach: {{ $value }}."
           description: >-
             Gossip has reported failed nodes for ten minutes. They are down, or the network between the nodes is interrupted.
-          runbook_url: docs/operations.md#varvegossipmembersfailed
+          runbook_url: docs/alerts.md#varvegossipmembersfailed
 
       - alert: VarveVersionsDiffer
         expr: |-
@@ -187,7 +187,7 @@ groups:
           summary: The nodes of {{ $labels.job }} run {{ $value }} different versions.
           description: >-
             The versions have differed for two hours. Finish the upgrade.
-          runbook_url: docs/operations.md#varveversionsdiffer
+          runbook_url: docs/alerts.md#varveversionsdiffer
 
   - name: varve.consensus
     rules:
@@ -203,7 +203,7 @@ groups:
           description: >-
             Topics cannot be created or changed, nodes cannot join, and restarted nodes do not become ready. Partitions that have
             a majority continue.
-          runbook_url: docs/operations.md#varvecontrollerleaderless
+          runbook_url: docs/alerts.md#varvecontrollerleaderless
 
       - alert: VarvePartitionsLeaderless
         expr: max by (job, cluster, namespace) (varve_partitions_leaderless) > 0
@@ -215,7 +215,7 @@ groups:
           description: >-
             They accept no records, and linearizable reads fail. An election takes a second or two, but these partitions have had
             no leader for a minute.
-          runbook_url: docs/operations.md#varvepartitionsleaderless
+          runbook_url: docs/alerts.md#varvepartitionsleaderless
 
       - alert: VarveNodeWithoutLeader
         expr: sum by (job, cluster, namespace, pod, instance) (varve_raft_groups - varve_raft_has_leader) > 0
@@ -227,7 +227,7 @@ groups:
           description: >-
             {{ $labels.instance }} has replicas of these groups, but their leaders have not reached it for five minutes. If other
             nodes know the leaders, check the connections of this node.
-          runbook_url: docs/operations.md#varvenodewithoutleader
+          runbook_url: docs/alerts.md#varvenodewithoutleader
 
       - alert: VarveManyLeaderChanges
         expr: cluster_group:varve_raft_leader_changes:increase15m_per_group > 5
@@ -239,7 +239,7 @@ groups:
           description: >-
             Each Raft group had {{ $value | humanize }} leader changes on average within 15 minutes. Each change stops writes to
             the group for about a second. Common causes are overloaded processors, a slow disk and a bad network.
-          runbook_url: docs/operations.md#varvemanyleaderchanges
+          runbook_url: docs/alerts.md#varvemanyleaderchanges
 
       - alert: VarveProposalsFailed
         expr: sum by (job, cluster, namespace) (rate(varve_raft_proposals_failed_total[5m])) > 0.1
@@ -251,7 +251,7 @@ groups:
           description: >-
             For ten minutes, some proposed batches were not committed, or their outcome is unknown. The current rate is {{ $value
             | humanize }} per second.
-          runbook_url: docs/operations.md#varveproposalsfailed
+          runbook_url: docs/alerts.md#varveproposalsfailed
 
   - name: varve.replicas
     rules:
@@ -265,7 +265,7 @@ groups:
           description: >-
             They have had too few replicas for ten minutes, which is longer than a restart takes. They continue, but the loss of
             another replica can stop them.
-          runbook_url: docs/operations.md#varveunderreplicated
+          runbook_url: docs/alerts.md#varveunderreplicated
 
       - alert: VarveFollowerLags
         expr: max by (job, cluster, namespace, follower) (varve_replica_lag_duration_seconds) > 30
@@ -277,7 +277,7 @@ groups:
           description: >-
             The node with the id {{ $labels.follower }} lacks records that the leader has. Until it has them, it cannot help to
             commit new records.
-          runbook_url: docs/operations.md#varvefollowerlags
+          runbook_url: docs/alerts.md#varvefollowerlags
 
       - alert: VarveReplicasDamaged
         expr: max by (job, cluster, namespace, pod, instance) (varve_replicas_damaged) > 0
@@ -289,7 +289,7 @@ groups:
           description: >-
             {{ $labels.instance }} found damaged records, or could not open a replica. If other replicas are intact, Varve
             replaces the damaged one with a copy. The usual cause is a failing disk.
-          runbook_url: docs/operations.md#varvereplicasdamaged
+          runbook_url: docs/alerts.md#varvereplicasdamaged
 
   - name: varve.service
     rules:
@@ -303,7 +303,7 @@ groups:
           description: >-
             1 % of the disk syncs take {{ $value | humanizeDuration }} or longer. Each commit waits for a sync on a majority of
             the replicas.
-          runbook_url: docs/operations.md#varvefsyncslow
+          runbook_url: docs/alerts.md#varvefsyncslow
 
       - alert: VarveCommitSlow
         expr: instance:varve_commit_duration_seconds:p99_rate5m > 0.5
@@ -315,7 +315,7 @@ groups:
           description: >-
             1 % of the batches that {{ $labels.instance }} receives as leader are answered after {{ $value | humanizeDuration }}
             or later.
-          runbook_url: docs/operations.md#varvecommitslow
+          runbook_url: docs/alerts.md#varvecommitslow
 
       - alert: VarveFaultsMany
         expr: cluster:varve_faults:ratio_rate5m > 0.05
@@ -326,7 +326,7 @@ groups:
           summary: "{{ $value | humanizePercentage }} of the requests to {{ $labels.job }} fail."
           description: >-
             Only errors that clients cannot influence are counted, such as a missing leader, overload, a full disk or lost data.
-          runbook_url: docs/operations.md#varvefaultsmany
+          runbook_url: docs/alerts.md#varvefaultsmany
 
       - alert: VarveStreamLags
         expr: max by (job, cluster, namespace, topic) (varve_stream_lag_duration_seconds) > 300
@@ -338,7 +338,7 @@ groups:
           description: >-
             A consume stream of the topic {{ $labels.topic }} is this far behind the end of its partition. This is normal for
             consumers that read old records on purpose.
-          runbook_url: docs/operations.md#varvestreamlags
+          runbook_url: docs/alerts.md#varvestreamlags
 
       # Only the coordinator of a group reports this metric.
       - alert: VarveGroupLags
@@ -351,7 +351,7 @@ groups:
           description: >-
             The oldest record of the topic {{ $labels.topic }} that the group has not committed has waited for this time. The group
             is too slow, or has stopped.
-          runbook_url: docs/operations.md#varvegrouplags
+          runbook_url: docs/alerts.md#varvegrouplags
 
   - name: varve.saturation
     rules:
@@ -365,7 +365,7 @@ groups:
           description: >-
             Servers with space take over the leadership of its partitions. If there are none, new records are rejected
             (DISK_FULL). Reads work.
-          runbook_url: docs/operations.md#varvediskfull
+          runbook_url: docs/alerts.md#varvediskfull
 
       - alert: VarveDiskFullSoon
         expr: |-
@@ -378,7 +378,7 @@ groups:
           summary: The disk of {{ $labels.instance }} will be full in {{ $value | humanizeDuration }}.
           description: >-
             This estimate uses the rate of the last minutes. Less than 20 % of the disk is free.
-          runbook_url: docs/operations.md#varvediskfullsoon
+          runbook_url: docs/alerts.md#varvediskfullsoon
 
       - alert: VarveDiskFullWithinADay
         expr: |-
@@ -391,7 +391,7 @@ groups:
           summary: The disk of {{ $labels.instance }} will be full within a day.
           description: >-
             This estimate uses the rate of the last six hours. Less than half of the disk is free.
-          runbook_url: docs/operations.md#varvediskfullwithinaday
+          runbook_url: docs/alerts.md#varvediskfullwithinaday
 
       - alert: VarveDiskLow
         expr: instance:varve_disk_available:ratio < 0.1
@@ -402,7 +402,7 @@ groups:
           summary: Only {{ $value | humanizePercentage }} of the disk of {{ $labels.instance }} is free.
           description: >-
             If another node is lost, there may be no space for its replicas.
-          runbook_url: docs/operations.md#varvedisklow
+          runbook_url: docs/alerts.md#varvedisklow
 
       - alert: VarveMemoryHigh
         expr: instance:process_memory_usage:ratio > 0.9
@@ -413,7 +413,7 @@ groups:
           summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its memory limit."
           description: >-
             The system kills the process when it reaches the limit.
-          runbook_url: docs/operations.md#varvememoryhigh
+          runbook_url: docs/alerts.md#varvememoryhigh
 
       - alert: VarveFilesHigh
         expr: instance:process_open_fds:ratio > 0.8
@@ -424,7 +424,7 @@ groups:
           summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its file descriptors."
           description: >-
             When none is left, the node cannot open segments or accept connections.
-          runbook_url: docs/operations.md#varvefileshigh
+          runbook_url: docs/alerts.md#varvefileshigh
 
       - alert: VarveConnectionsHigh
         expr: instance:varve_connections_open:ratio > 0.8
@@ -435,7 +435,7 @@ groups:
           summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its connection limit."
           description: >-
             At the limit, it rejects clients. Some connections are reserved for other nodes.
-          runbook_url: docs/operations.md#varveconnectionshigh
+          runbook_url: docs/alerts.md#varveconnectionshigh
 
       # A single client can use half of the limit, and then has to wait.
       - alert: VarveInFlightHigh
@@ -447,7 +447,7 @@ groups:
           summary: Unanswered produce requests on {{ $labels.instance }} use {{ $value | humanizePercentage }} of their memory limit.
           description: >-
             At the limit, produce streams wait, and single produce requests fail with OVERLOADED.
-          runbook_url: docs/operations.md#varveinflighthigh
+          runbook_url: docs/alerts.md#varveinflighthigh
 
       - alert: VarveGroupShardFills
         expr: max by (job, cluster, namespace, shard) (varve_group_shard_usage_ratio) >= 0.8
@@ -457,7 +457,7 @@ groups:
         annotations:
           summary: Shard {{ $labels.shard }} of the consumer groups fills up.
           description: A full shard refuses new groups and members.
-          runbook_url: docs/operations.md#varvegroupshardfills
+          runbook_url: docs/alerts.md#varvegroupshardfills
 
       - alert: VarveTopicsUnlisted
         expr: max by (job, cluster, namespace) (varve_topics_unlisted) > 0
@@ -468,7 +468,7 @@ groups:
           summary: "Topics of {{ $labels.job }} without metrics of their own: {{ $value }}."
           description: >-
             There are more topics than metrics-topics-max. Totals include all topics.
-          runbook_url: docs/operations.md#varvetopicsunlisted
+          runbook_url: docs/alerts.md#varvetopicsunlisted
 
   - name: varve.security
     rules:
@@ -483,7 +483,7 @@ groups:
           summary: The certificate {{ $labels.use }} of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}.
           description: >-
             New connections fail when it has expired. Nodes load a new certificate without a restart.
-          runbook_url: docs/operations.md#varvecertificateexpiresin30days
+          runbook_url: docs/alerts.md#varvecertificateexpiresin30days
 
       - alert: VarveCertificateExpiresIn7Days
         expr: |-
@@ -497,7 +497,7 @@ groups:
           description: >-
             New connections fail when it has expired, and the nodes lose their connections to each other. Nodes load a new
             certificate without a restart.
-          runbook_url: docs/operations.md#varvecertificateexpiresin7days
+          runbook_url: docs/alerts.md#varvecertificateexpiresin7days
 
       - alert: VarveRevocationListExpires
         expr: |-
@@ -510,7 +510,7 @@ groups:
           summary: The list of revoked certificates on {{ $labels.instance }} expires in {{ $value | humanizeDuration }}.
           description: >-
             After that, nodes reject all certificates of its CA. Renew the list, and copy it to every node.
-          runbook_url: docs/operations.md#varverevocationlistexpires
+          runbook_url: docs/alerts.md#varverevocationlistexpires
 
       - alert: VarveDenialsMany
         expr: |-
@@ -523,4 +523,4 @@ groups:
           description: >-
             The policy lacks a rule for a client, or the requests are attempts at unauthorized access. The log names the client
             (target varve::audit).
-          runbook_url: docs/operations.md#varvedenialsmany
+          runbook_url: docs/alerts.md#varvedenialsmany

@@ -13,6 +13,6 @@ prometheusRule:
   enabled: true
   alertLabels: { team: storage }
   disabled: [VarveVersionsDiffer]
-  runbookUrl: https://example.com/varve/operations.html
+  runbookUrl: https://example.com/varve/alerts.html
 dashboard:
   enabled: true

@@ -239,8 +239,8 @@ prometheusRule:
   alertLabels: {}
   # -- Names of alerts to omit
   disabled: []
-  # -- Address of `docs/operations.md`, to which the alerts link
-  runbookUrl: docs/operations.md
+  # -- Address of `docs/alerts.md`, to which the alerts link
+  runbookUrl: docs/alerts.md
 
 dashboard:
   # -- Create a ConfigMap with the dashboard for Grafana's sidecar

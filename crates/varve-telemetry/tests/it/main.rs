@@ -1,4 +1,4 @@
-//! Tests that the files for operators (`deploy/`, `docs/operations.md`) use existing metrics.
+//! Tests that the files for operators (`deploy/`, `docs/alerts.md`) use existing metrics.
 
 #![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 

@@ -1,4 +1,4 @@
-//! Tests of `deploy/prometheus`, and of the alerts in `docs/operations.md`.
+//! Tests of `deploy/prometheus`, and of the alerts in `docs/alerts.md`.
 
 use crate::files::read;
 use crate::known::{KnownSeries, displayed_labels};
@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 const RULES: &str = "deploy/prometheus/varve.rules.yaml";
 const CASES: &str = "deploy/prometheus/varve.rules.test.yaml";
-const RUNBOOK: &str = "docs/operations.md";
+const RUNBOOK: &str = "docs/alerts.md";
 
 /// All series, including those of the recording rules.
 pub(crate) fn recorded() -> KnownSeries {
@@ -63,7 +63,7 @@ fn alerts_match_the_headings_of_the_runbook() {
     let alerts: BTreeSet<_> = alerts(&file).map(|alert| alert.text("alert")).collect();
     let headings: BTreeSet<_> = runbook
         .lines()
-        .filter_map(|line| line.strip_prefix("### "))
+        .filter_map(|line| line.strip_prefix("## "))
         .filter(|name| name.starts_with("Varve"))
         .collect();
     assert_eq!(alerts, headings);

@@ -32,7 +32,7 @@ spec:
 {{- if .record }}
 {{- $rules = append $rules . }}
 {{- else if not (has .alert $.Values.prometheusRule.disabled) }}
-{{- $_ := set .annotations "runbook_url" (replace "docs/operations.md" $.Values.prometheusRule.runbookUrl .annotations.runbook_url) }}
+{{- $_ := set .annotations "runbook_url" (replace "docs/alerts.md" $.Values.prometheusRule.runbookUrl .annotations.runbook_url) }}
 {{- $rules = append $rules (set . "labels" (merge (dict) $.Values.prometheusRule.alertLabels (.labels | default dict))) }}
 {{- end }}
 {{- end }}
