@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Records the dashboard while a leader is killed, and draws the pictures of docs/dashboard.md.
+"""Records the dashboard while a leader is killed, and draws the pictures of docs/operations.md.
 
     deploy/grafana/failure_demo.py run VARVE DIR   runs `VARVE dev` and Prometheus in DIR with a load and the failures in EVENTS, and
                                                    writes the results to DIR/recording.json; takes nine minutes

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Creates the certificates in this directory with CFSSL 1.6.5, as described in docs/certificates.md. Only the public parts are kept:
+# Creates the certificates in this directory with CFSSL 1.6.5, as described in docs/security.md. Only the public parts are kept:
 # the keys are in a temporary directory.
 set -eu
 here=$(cd "$(dirname "$0")" && pwd)
