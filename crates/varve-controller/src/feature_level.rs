@@ -11,7 +11,7 @@ use std::fmt;
 /// apply anything else. A version that does not support the cluster's level can neither join nor start.
 ///
 /// To add a level, declare a constant for it, set [`FeatureLevel::SUPPORTED`] to it, and add it to the table
-/// in `docs/feature-levels.md`. New commands only need to return it from
+/// in `docs/operations.md`. New commands only need to return it from
 /// [`Command::feature_level`](crate::Command::feature_level). For new fields of existing commands, different
 /// results, and everything outside of the metadata, first check `metadata.feature_level() >=
 /// FeatureLevel::NAME`.

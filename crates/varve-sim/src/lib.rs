@@ -2,7 +2,7 @@
 //!
 //! A seed determines the operations of clients, the faults and their times, which unsynced data survives a
 //! crash, and the latency of messages. A seed always gives the same run, so that a failure can be repeated.
-//! `docs/simulation.md` describes what is simulated, and how to run and repeat seeds.
+//! `docs/reliability.md` describes what is simulated, and how to run and repeat seeds.
 //!
 //! Start reading at [`cluster::run`], which simulates a cluster. [`one_node::run`] simulates a single
 //! partition.
