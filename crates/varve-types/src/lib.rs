@@ -1,7 +1,7 @@
 //! The types that all crates of Varve share: record batches, ids, topic names, errors and limits.
 //!
 //! A record batch is the unit that is produced, stored, replicated and read. It is encoded as Kafka's record batch,
-//! magic 2 (see `docs/record-batch.md`). This crate encodes, decodes and validates batches.
+//! magic 2 (see `docs/disk-format.md`). This crate encodes, decodes and validates batches.
 //!
 //! It must not depend on any other crate of Varve, nor on I/O, time, threads or async code: everything here is a pure
 //! function of its arguments.
