@@ -300,8 +300,8 @@ impl RaftGroup {
     ) -> BoxFuture<'_, Result<(), RaftGroupError>> {
         async move {
             let since = Instant::now();
-            self.wake().await;
             loop {
+                self.wake().await;
                 // A leader that has removed itself transfers its leadership after a moment. The next leader makes
                 // further changes.
                 if !self.is_voter() {

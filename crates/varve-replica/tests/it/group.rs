@@ -735,8 +735,13 @@ async fn a_cancelled_change_of_voters_is_completed() {
     cluster.network.set_delay(Duration::from_millis(20));
     let voters: BTreeSet<NodeId> = (1..=3).map(NodeId::new).collect();
     let partition = cluster.partition(leader);
-    let waited = tokio::time::timeout(Duration::from_millis(5), partition.change_voters(&voters)).await;
-    assert!(waited.is_err(), "{waited:?}");
+    let has_begun =
+        until("the change has begun", || (partition.members().unwrap().voters == voters).then_some(()));
+    tokio::select! {
+        biased;
+        () = has_begun => {}
+        changed = partition.change_voters(&voters) => panic!("the change was not cancelled: {changed:?}"),
+    }
     until("the voters have changed", || {
         let members = partition.members().unwrap();
         (members.voters == voters && !members.changing).then_some(())
