@@ -75,7 +75,12 @@ fn wait_for_all_partitions(fleet: &Fleet, what: &str, holds: impl Fn(&Value) -> 
 
 /// Each election that was started, won or not, raises this sum by one.
 fn sum_of_terms(fleet: &Fleet) -> u64 {
-    partitions(fleet).iter().map(|partition| partition["term"].as_u64().unwrap()).sum()
+    let mut sum = None;
+    wait_until("the terms of all partitions are known", || {
+        sum = partitions(fleet).iter().map(|partition| partition["term"].as_u64()).sum();
+        sum.is_some()
+    });
+    sum.unwrap()
 }
 
 /// The share of one processor that a node uses once the cluster is idle.
@@ -107,11 +112,11 @@ fn leaders_settle_with_little_processor_time() {
     // Relative to the idle cluster, because a debug build needs several times as much as a release build.
     let share = (1.25 * measure_cpu_share(&fleet)).max(0.06);
     println!("each node is limited to {:.0} % of a processor", 100.0 * share);
+    let before = sum_of_terms(&fleet);
+    let paused = fleet.id_of("n3");
     for (limit, name) in limits.iter().zip(NODES) {
         limit.apply(&fleet.process_id(name), share);
     }
-    let before = sum_of_terms(&fleet);
-    let paused = fleet.id_of("n3");
 
     fleet.pause("n3");
     let is_led_by_other = |partition: &Value| partition["leader"].as_u64().is_some_and(|id| id != paused);
