@@ -352,7 +352,7 @@ fn invalid_changes_are_rejected() {
         (place(partition, &[1], 1), MetadataError::StaleGeneration { partition, generation: 1, current: 0 }),
         (place(partition, &[], 0), MetadataError::ReplicaCount { wanted: 0 }),
         (place(partition, &[1, 2, 1], 0), MetadataError::ReplicaTwice { partition, node: id(1) }),
-        (place(partition, &[1, 2, 9], 0), MetadataError::NodeNotFound(id(9))),
+        (place(partition, &[1, 2, u64::MAX], 0), MetadataError::NodeNotFound(id(u64::MAX))),
         (place(partition, &[1, 2, 7], 0), MetadataError::NodeDraining(id(7))),
         (place(partition, &[1, 2, 8], 0), MetadataError::NodeLost(id(8))),
         (place(partition, &[1, 2, 3, 4, 5, 6, 7, 8], 0), MetadataError::ReplicaCount { wanted: 8 }),

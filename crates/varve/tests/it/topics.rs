@@ -114,9 +114,14 @@ fn damaged_partitions_do_not_keep_the_others_from_being_trimmed() {
         server.produce(&["events", "-P", partition], b"new\n");
     }
     server.stop();
-    // Each call damages another partition.
-    damage(dir.path());
-    damage(dir.path());
+    for _ in 0..2 {
+        // Each call damages another partition. A search by time only reads the header of the record's frame.
+        let (segment, place) = damage(dir.path());
+        let mut bytes = std::fs::read(&segment).unwrap();
+        let header = bytes[..place].windows(4).rposition(|magic| magic == b"VRVF").unwrap();
+        bytes[header + 12] ^= 1;
+        std::fs::write(&segment, bytes).unwrap();
+    }
 
     let server = Server::start(dir.path());
     let before = format!("@{}", newest[0]["append_time"].as_str().unwrap());
