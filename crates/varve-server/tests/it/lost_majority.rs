@@ -88,7 +88,8 @@ async fn continue_without_majority() -> TestCluster {
 async fn cluster_continues_with_its_only_remaining_server() {
     let mut cluster = continue_without_majority().await;
     let shards = cluster.describe(GROUPS).await.partitions.len() as u32;
-    let recoveries = (0..shards).map(|shard| recover(&cluster, GROUPS, shard, false));
+    // The shards were created a moment before the loss. Those without a commit can still be empty on server 1.
+    let recoveries = (0..shards).map(|shard| recover(&cluster, GROUPS, shard, true));
     join_all(recoveries).await;
     recover(&cluster, TOPIC, 0, false).await;
     assert_eq!(cluster.values(1, 1).await, ["kept"]);
