@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use saphyr_parser::{Event, Marker, Parser, ScalarStyle, ScanError, StrInput};
+use granit_parser::{ErrorKind, Event, Marker, Parser, ScalarStyle, ScanError, StrInput};
 
 const EXPECTED_LIST: &str = "expected a value or a list of values";
 
@@ -22,14 +22,14 @@ pub(super) fn parse(text: &str, takes_list: impl Fn(&str) -> bool) -> Result<Vec
     let mut entries = Vec::new();
     loop {
         match reader.next()? {
-            (Event::StreamEnd, _) => return Ok(entries),
-            (Event::StreamStart | Event::DocumentStart(_) | Event::DocumentEnd, _) => {}
-            (Event::MappingStart(..), _) if entries.is_empty() => entries = reader.mapping(&takes_list)?,
-            (Event::MappingStart(..), at) => {
-                return Err(ScanError::new_str(at, "expected only one document"));
+            (Event::StreamEnd { .. }, _) => return Ok(entries),
+            (Event::StreamStart { .. } | Event::DocumentStart { .. } | Event::DocumentEnd { .. }, _) => {}
+            (Event::MappingStart { .. }, _) if entries.is_empty() => entries = reader.mapping(&takes_list)?,
+            (Event::MappingStart { .. }, at) => {
+                return Err(ScanError::new(at, "expected only one document"));
             }
             (event, _) if is_null(&event) => {}
-            (_, at) => return Err(ScanError::new_str(at, "expected settings")),
+            (_, at) => return Err(ScanError::new(at, "expected settings")),
         }
     }
 }
@@ -43,11 +43,16 @@ struct Reader<'a> {
 impl<'a> Reader<'a> {
     /// The next event and its position. An alias of a single value is replaced by that value.
     fn next(&mut self) -> Result<(Event<'a>, Marker), ScanError> {
-        let Some(next) = self.parser.next() else { return Ok((Event::StreamEnd, Marker::default())) };
+        let next = self
+            .parser
+            .next()
+            .ok_or_else(|| ScanError::new(Marker::default(), "unexpected end of the file"))?;
         let (mut event, span) = next.map_err(clarify)?;
         match event {
-            Event::Scalar(_, _, anchor @ 1.., _) => drop(self.anchors.insert(anchor, event.clone())),
-            Event::Alias(anchor) => event = self.anchors.get(&anchor).cloned().unwrap_or(event),
+            Event::Scalar { anchor_id: anchor @ 1.., .. } => drop(self.anchors.insert(anchor, event.clone())),
+            Event::Alias { anchor_id: anchor, .. } => {
+                event = self.anchors.get(&anchor).cloned().unwrap_or(event)
+            }
             _ => {}
         }
         Ok((event, span.start))
@@ -57,23 +62,23 @@ impl<'a> Reader<'a> {
         let mut entries = Vec::<Entry>::new();
         loop {
             let (key, at) = match self.next()? {
-                (Event::MappingEnd, _) => return Ok(entries),
-                (Event::Scalar(key, ..), at) => (key.into_owned(), at),
-                (_, at) => return Err(ScanError::new_str(at, "expected the name of a setting")),
+                (Event::MappingEnd { .. }, _) => return Ok(entries),
+                (Event::Scalar { value: key, .. }, at) => (key.into_owned(), at),
+                (_, at) => return Err(ScanError::new(at, "expected the name of a setting")),
             };
             if entries.iter().any(|entry| entry.key == key) {
                 return Err(ScanError::new(at, format!("duplicate setting {key:?}")));
             }
             let value = match self.next()? {
                 (event, _) if is_null(&event) => None,
-                (Event::Scalar(value, ..), _) => Some(value.into_owned()),
-                (Event::SequenceStart(..), _) if takes_list(&key) => match self.list()? {
+                (Event::Scalar { value, .. }, _) => Some(value.into_owned()),
+                (Event::SequenceStart { .. }, _) if takes_list(&key) => match self.list()? {
                     // Without values, as written by templates, the setting is not given.
                     values if values.is_empty() => continue,
                     values => Some(values.join(",")),
                 },
-                (_, at) if takes_list(&key) => return Err(ScanError::new_str(at, EXPECTED_LIST)),
-                (_, at) => return Err(ScanError::new_str(at, "expected a single value")),
+                (_, at) if takes_list(&key) => return Err(ScanError::new(at, EXPECTED_LIST)),
+                (_, at) => return Err(ScanError::new(at, "expected a single value")),
             };
             entries.push(Entry { key, at, value });
         }
@@ -83,10 +88,10 @@ impl<'a> Reader<'a> {
         let mut values = Vec::new();
         loop {
             match self.next()? {
-                (Event::SequenceEnd, _) => return Ok(values),
-                (event, at) if is_null(&event) => return Err(ScanError::new_str(at, EXPECTED_LIST)),
-                (Event::Scalar(value, ..), _) => values.push(value.into_owned()),
-                (_, at) => return Err(ScanError::new_str(at, EXPECTED_LIST)),
+                (Event::SequenceEnd { .. }, _) => return Ok(values),
+                (event, at) if is_null(&event) => return Err(ScanError::new(at, EXPECTED_LIST)),
+                (Event::Scalar { value, .. }, _) => values.push(value.into_owned()),
+                (_, at) => return Err(ScanError::new(at, EXPECTED_LIST)),
             }
         }
     }
@@ -94,14 +99,13 @@ impl<'a> Reader<'a> {
 
 /// Names the cause of an unclosed quote. The parser only reports what follows it.
 fn clarify(error: ScanError) -> ScanError {
-    match error.info() {
-        "while scanning a quoted scalar, found unexpected end of stream"
-        | "invalid indentation in quoted scalar" => ScanError::new_str(*error.marker(), "unclosed quote"),
+    match error.kind() {
+        ErrorKind::InvalidQuotedScalarIndent => ScanError::new(*error.marker(), "unclosed quote"),
         _ => error,
     }
 }
 
 fn is_null(event: &Event<'_>) -> bool {
-    let Event::Scalar(text, ScalarStyle::Plain, ..) = event else { return false };
+    let Event::Scalar { value: text, style: ScalarStyle::Plain { .. }, .. } = event else { return false };
     matches!(text.as_ref(), "" | "~" | "null" | "Null" | "NULL")
 }

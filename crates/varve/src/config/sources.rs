@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Args, Command, FromArgMatches};
-use saphyr_parser::Marker;
+use granit_parser::Marker;
 
 use super::file::{self, Entry};
 use super::settings::{ServerSettings, arguments, command, is_list, join, key};
@@ -279,7 +279,9 @@ mod tests {
         for empty in ["", "# nothing yet\n", "---\n", "start-join-addrs: []\n"] {
             assert_eq!(read(empty), pairs(&[]));
         }
-        for list in ["[\"a:1\", \"b:2\"]", "\n  - a:1\n  - b:2", "a:1,b:2"] {
+        for list in
+            ["[\"a:1\", \"b:2\"]", "\n  - a:1\n  - b:2", "a:1,b:2", "[\n  a:1,\n  b:2\n]", "\ta:1,b:2"]
+        {
             assert_eq!(
                 read(&format!("start-join-addrs: {list}\n")),
                 pairs(&[("start-join-addrs", "a:1,b:2")])
