@@ -1,6 +1,6 @@
 //! Consumer groups: members that share the partitions of topics, and their committed offsets.
 //!
-//! Groups use the sharded coordinator ([`crate::shards`]), with their names as keys, and the internal topic
+//! Groups use the sharded coordinator (`crate::shards`), with their names as keys, and the internal topic
 //! [`varve_controller::Topic::GROUPS`]. `state` is the state machine of a shard, and `shard` serves it on its leader.
 //! Every node accepts requests for every group and forwards them, except those of Kafka's classic protocol (`classic`):
 //! its clients connect to the coordinator.
