@@ -11,7 +11,7 @@
 
 FROM rust:1.95-slim-bookworm AS build
 WORKDIR /src
-# The program is linked statically with musl (docs/adr/0010-static-musl.md). The C dependencies (zstd, ring, mimalloc) need musl-gcc.
+# The program is linked statically with musl (docs/adr/0010-static-musl.md). The C dependencies (zstd, aws-lc, mimalloc) need musl-gcc.
 # hadolint ignore=DL3008
 RUN apt-get update \
     && apt-get install --yes --no-install-recommends musl-tools \

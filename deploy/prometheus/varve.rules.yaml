@@ -5,7 +5,7 @@
 #
 # Severities: critical, act immediately; warning, act today; info, no action is needed.
 #
-# deploy/prometheus/varve.rules.test.yaml has a test for each alert, and .ci/rules runs them. A test in crates/varve-telemetry checks
+# deploy/prometheus/varve.rules.test.yaml has a test for each alert, and .ci/rules runs them. A test in crates/varve-env checks
 # that all metrics and labels exist, and that docs/alerts.md has a heading for each alert.
 
 groups:

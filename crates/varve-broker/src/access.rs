@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use varve_authz::{Action, Authorizer, Basis, Decision, Object, SUBJECT_BYTES_MAX, StreamPermission};
+use varve_env::telemetry::{BoundCounter, Counter, KeyValue, Telemetry, TraceContext, catalogue};
 use varve_net::host_of;
-use varve_telemetry::{BoundCounter, Counter, KeyValue, Telemetry, TraceContext, catalogue};
 use varve_types::{ApiError, Reason, TopicName, meta};
 
 use crate::error::invalid;

@@ -15,10 +15,10 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::timeout;
+use varve_env::telemetry::TraceContext;
 use varve_net::{Payload, PeerAnswer, PeerClient, PeerLane, PeerUnreachable};
 use varve_replica::{Acks, Consistency, Partition, Produce, Produced, Progress, Start};
 use varve_storage::{BoundedRead, LogId, StoredBatch};
-use varve_telemetry::TraceContext;
 use varve_types::{ApiError, Batch, Index, NodeId, Offset, PartitionId, Reason, Term, Timestamp};
 
 use crate::error::timed_out;

@@ -8,10 +8,10 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use serde::Serialize;
 use tokio::time::timeout;
+use varve_env::telemetry::TraceContext;
 use varve_net::{PEER_PAYLOAD_BYTES_MAX, Payload, PeerHandler, PeerLane};
 use varve_replica::{Partition, Peers, Produce};
 use varve_storage::BoundedRead;
-use varve_telemetry::TraceContext;
 use varve_types::{ApiError, Batch, NodeId, Offset, PartitionId, Reason};
 
 use crate::broker::Broker;

@@ -14,11 +14,11 @@ use varve_authz::{Authorizer, Model, Policy};
 use varve_controller::{Command, FeatureLevel, TopicSettings};
 use varve_env::disk::FaultyDisk;
 use varve_env::net::BoxStream;
+use varve_env::telemetry::Telemetry;
 use varve_env::{Env, SeededEntropy};
 use varve_net::{OpenGate, PeerClient, PeerHandler, PeerIdentity, PeerNetwork, serve_peer};
 use varve_replica::{Acks, CommandLog, MemoryNetwork, Partition, Peers, Produce, RaftSettings, RaftTiming};
 use varve_storage::{Storage, StorageConfig};
-use varve_telemetry::Telemetry;
 use varve_types::{
     ApiError, BatchBuilder, Compression, Limits, NodeId, PartitionId, Reason, Timestamp, TopicName,
 };

@@ -13,7 +13,7 @@ use tonic::{Code, Status};
 use tower::Service;
 use varve_api::headers::{CLUSTER, DESCRIBE_ONLY, FORWARD, FORWARD_NEVER};
 use varve_api::with_end_callback;
-use varve_telemetry::{KeyValue, Span, SpanKind, Spans, TraceContext};
+use varve_env::telemetry::{KeyValue, Span, SpanKind, Spans, TraceContext};
 
 /// A channel to one server, with the options of one call.
 #[derive(Debug, Clone)]

@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use tonic::Status;
 use tonic::transport::Channel;
 use varve_api::v1::GetServersResponse;
-use varve_telemetry::Spans;
+use varve_env::telemetry::Spans;
 use varve_types::{ApiError, NodeId, Reason};
 
 use self::channels::ServerChannels;

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::display::groups::GroupLag;
 use futures::future::join_all;
-use varve_admin::groups::GroupLag;
 use varve_api::time::duration_from_proto;
 use varve_api::v1::{GetHistoryResponse, HistoryInterval, Server};
 use varve_client::Client;

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
+use crate::display::text::human_duration;
 use maud::{Markup, html};
-use varve_admin::text::human_duration;
 
 use crate::view::or_dash;
 

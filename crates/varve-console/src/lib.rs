@@ -9,6 +9,7 @@
 
 mod activity;
 mod chart;
+pub mod display;
 mod guard;
 mod http;
 mod pages;

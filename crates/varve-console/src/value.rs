@@ -167,7 +167,7 @@ impl<'a> JsonParser<'a> {
         if count == 0 {
             return Some(html! { (start) (end) (comma) });
         }
-        let count = varve_admin::text::plural(count, noun);
+        let count = crate::display::text::plural(count, noun);
         Some(html! {
             details open[depth < OPEN_DEPTH] {
                 summary { (start) span .folded { " " (count) " " (end) (comma) } }

@@ -1,8 +1,8 @@
 //! The frame of every page, and the parts that several pages use.
 
+use crate::display::text::shell_quote;
 use hyper::StatusCode;
 use maud::{DOCTYPE, Markup, Render, html};
-use varve_admin::text::shell_quote;
 use varve_client::ClientError;
 use varve_types::Reason;
 

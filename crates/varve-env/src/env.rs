@@ -2,9 +2,9 @@
 
 use crate::disk::{Disk, RealDisk};
 use crate::net::{Network, TcpNetwork};
+use crate::telemetry::Telemetry;
 use crate::{Blocking, Entropy, Spawn, SystemClock, SystemEntropy, ThreadSpawn, WallClock};
 use std::sync::Arc;
-use varve_telemetry::Telemetry;
 
 /// The environment of a node. Created once by the composition root or the simulation, and passed down.
 #[derive(Clone, Debug)]

@@ -17,6 +17,7 @@ mod env;
 mod log_limiter;
 pub mod net;
 mod spawn;
+pub mod telemetry;
 #[cfg(any(test, feature = "testing"))]
 mod testing;
 

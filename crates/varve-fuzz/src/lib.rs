@@ -7,9 +7,9 @@ mod kafka;
 
 use bytes::Bytes;
 use varve_authz::{Action, Model, Object, Policy};
-use varve_cert::{NodeUri, node_of, subject_of};
 use varve_controller::{Command, Metadata};
-use varve_telemetry::TraceContext;
+use varve_env::telemetry::TraceContext;
+use varve_tls::cert::{NodeUri, node_of, subject_of};
 use varve_types::{Batch, Limits};
 
 pub use kafka::kafka_messages;

@@ -8,7 +8,9 @@ use std::fmt;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
-use varve_telemetry::{Counter, KeyValue, Stage, Stages, Telemetry, TraceContext, UpDownGauge, catalogue};
+use varve_env::telemetry::{
+    Counter, KeyValue, Stage, Stages, Telemetry, TraceContext, UpDownGauge, catalogue,
+};
 
 /// The metric instruments of one group.
 pub(crate) struct ReplicaMetrics {

@@ -5,8 +5,8 @@ use crate::status::CommitState;
 use crate::{ProduceError, Progress};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{OwnedSemaphorePermit, oneshot, watch};
+use varve_env::telemetry::TraceContext;
 use varve_storage::{PartitionLog, ProducerCheck};
-use varve_telemetry::TraceContext;
 use varve_types::{Batch, Offset, ProducerEpoch, ProducerId, Sequence, Timestamp};
 
 /// When a produced batch is acknowledged.

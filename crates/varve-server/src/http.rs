@@ -28,8 +28,8 @@ use varve_authz::{Action, Object};
 use varve_broker::access::{AccessControl, Subject, log_denial};
 use varve_broker::{Checks, ClientBudget, MemoryBudget, NodeHealth, Principal, ReceiveLimit};
 use varve_env::net::Listener;
+use varve_env::telemetry::{Exposition, Telemetry};
 use varve_env::{Blocking, LogLimiter};
-use varve_telemetry::{Exposition, Telemetry};
 
 use crate::security::{Caller, ConnectInfo, ConnectionExpiry, PeerRegistry};
 
@@ -429,6 +429,7 @@ fn respond(status: StatusCode, kind: &'static str, body: Bytes) -> Response<Byte
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::export::testing::readable_metrics;
     use futures::FutureExt;
     use http_body::Body as _;
     use std::net::{Ipv4Addr, SocketAddr};
@@ -438,7 +439,6 @@ mod tests {
     use tokio::net::TcpStream;
     use varve_authz::{Authorizer, Model, Policy};
     use varve_env::net::{Network, TcpNetwork};
-    use varve_exporter::testing::readable_metrics;
 
     fn access(policy: &str, telemetry: &Telemetry) -> Arc<AccessControl> {
         let policy = Policy::parse(Model::default(), "policy.csv", policy).unwrap();

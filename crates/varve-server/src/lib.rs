@@ -11,6 +11,7 @@ mod arrival;
 mod config;
 mod discovery;
 mod error;
+pub mod export;
 mod grpc;
 mod http;
 mod inspection;

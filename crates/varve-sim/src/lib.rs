@@ -7,6 +7,7 @@
 //! Start reading at [`cluster::run`], which simulates a cluster. [`one_node::run`] simulates a single
 //! partition.
 
+pub mod check;
 pub mod cluster;
 mod no_sync;
 pub mod one_node;

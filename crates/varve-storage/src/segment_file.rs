@@ -309,7 +309,7 @@ mod tests {
     use std::path::PathBuf;
     use varve_env::SeededEntropy;
     use varve_env::disk::{Disk, FaultyDisk};
-    use varve_telemetry::Telemetry;
+    use varve_env::telemetry::Telemetry;
 
     #[test]
     fn the_file_of_a_deleted_segment_is_not_cached() {

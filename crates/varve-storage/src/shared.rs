@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use varve_env::Entropy;
 use varve_env::disk::{Disk, DiskFile, SalvageDisk};
-use varve_telemetry::{Histogram, Telemetry, catalogue};
+use varve_env::telemetry::{Histogram, Telemetry, catalogue};
 use varve_types::PartitionId;
 
 /// Maximum number of sparse indexes of completed segments in memory.

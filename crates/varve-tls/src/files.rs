@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rustls::RootCertStore;
-use rustls::crypto::ring;
+use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer, pem};
 use rustls::sign::CertifiedKey;
@@ -73,7 +73,7 @@ pub(crate) fn parse_certified_key(
         PrivateKeyDer::from_pem_slice(key_pem).map_err(|error| pem_error(key, "private key", &error))?;
     let unusable =
         |error: rustls::Error| TlsError::Unusable { file: key.to_owned(), reason: error.to_string() };
-    let signer = ring::default_provider().key_provider.load_private_key(private).map_err(unusable)?;
+    let signer = aws_lc_rs::default_provider().key_provider.load_private_key(private).map_err(unusable)?;
     let certified = CertifiedKey::new(chain, signer);
     match certified.keys_match() {
         Ok(()) => Ok(Arc::new(certified)),

@@ -9,6 +9,8 @@
 //! depend on sockets, the data of a connection, or the cluster. Start reading at [`TlsFiles`], then
 //! [`ServerTls`].
 
+#[cfg(feature = "cert")]
+pub mod cert;
 mod client;
 mod error;
 mod files;

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rustls::client::{Resumption, WebPkiServerVerifier, verify_server_cert_signed_by_trust_anchor};
-use rustls::crypto::ring;
+use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, ServerName, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{ClientHello, NoServerSessionStorage, ParsedCertificate, ResolvesServerCert};
@@ -298,7 +298,7 @@ impl State {
         };
         let client_verifier = verifier_of(&client_roots, &server.ca)?;
         let peer_verifier = verifier_of(&peer_roots, &peer.ca)?;
-        let mut server_config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        let mut server_config = ServerConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
             .with_protocol_versions(min_version.and_above())
             .map_err(|error| unusable(&server.cert, &error))?
             .with_client_cert_verifier(Arc::new(EitherVerifier::new(
@@ -369,7 +369,7 @@ fn peer_config(
     certificate: &Arc<CertifiedKey>,
     peer_verifier: &Arc<dyn ClientCertVerifier>,
 ) -> Result<Arc<ClientConfig>, rustls::Error> {
-    let mut config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+    let mut config = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
         .with_protocol_versions(TlsVersion::Tls13.and_above())?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(PeerServerVerifier(Arc::clone(peer_verifier))))
@@ -389,7 +389,7 @@ pub(crate) fn client_config(
 ) -> Result<Arc<ClientConfig>, TlsError> {
     let unusable =
         |reason: &dyn fmt::Display| TlsError::Unusable { file: ca.to_owned(), reason: reason.to_string() };
-    let provider = Arc::new(ring::default_provider());
+    let provider = Arc::new(aws_lc_rs::default_provider());
     let verifier = WebPkiServerVerifier::builder_with_provider(roots, Arc::clone(&provider))
         .with_crls(lists.iter().cloned())
         .allow_unknown_revocation_status()
@@ -424,7 +424,7 @@ fn contents(settings: &ServerTlsSettings) -> Result<Contents, TlsError> {
 fn has_unknown_issuer(certified: &CertifiedKey, authorities: &RootCertStore) -> bool {
     let Some((end_entity, intermediates)) = certified.cert.split_first() else { return false };
     let now = UnixTime::now();
-    let algorithms = ring::default_provider().signature_verification_algorithms.all;
+    let algorithms = aws_lc_rs::default_provider().signature_verification_algorithms.all;
     let verified = ParsedCertificate::try_from(end_entity).and_then(|parsed| {
         verify_server_cert_signed_by_trust_anchor(&parsed, authorities, intermediates, now, algorithms)
     });

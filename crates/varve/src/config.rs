@@ -12,7 +12,7 @@ use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use varve_exporter::OtlpSettings;
+use varve_server::export::OtlpSettings;
 use varve_server::{AclFiles, SecurityConfig};
 use varve_tls::{ServerTlsSettings, TlsFiles};
 

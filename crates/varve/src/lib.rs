@@ -24,7 +24,7 @@ mod tls;
 
 use std::process::ExitCode;
 
-use varve_admin::{text, time};
+use varve_console::display::{text, time};
 
 /// Runs the command that the process was started with, and returns its exit code.
 #[must_use]

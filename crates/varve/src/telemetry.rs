@@ -3,8 +3,8 @@
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use varve_exporter::{ExportSettings, Exporter, OtlpSettings};
-use varve_telemetry::Telemetry;
+use varve_env::telemetry::Telemetry;
+use varve_server::export::{ExportSettings, Exporter, OtlpSettings};
 
 use crate::commands::version::VERSION;
 

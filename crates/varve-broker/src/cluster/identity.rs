@@ -2,8 +2,8 @@
 
 use std::fmt;
 
+use aws_lc_rs::digest::{Context, SHA256};
 use bytes::Bytes;
-use ring::digest::{Context, SHA256};
 use varve_env::Entropy;
 use varve_types::{NodeId, PartitionId, ProducerId, TopicId};
 

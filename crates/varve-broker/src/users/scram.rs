@@ -6,10 +6,10 @@
 use std::fmt;
 use std::num::NonZeroU32;
 
+use aws_lc_rs::{digest, hmac, pbkdf2};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
-use ring::{digest, hmac, pbkdf2};
 use subtle::ConstantTimeEq;
 use varve_controller::ScramMechanism;
 use varve_types::ApiError;

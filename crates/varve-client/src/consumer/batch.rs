@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use varve_telemetry::TraceContext;
+use varve_env::telemetry::TraceContext;
 use varve_types::{Batch, BatchError, Header, Limits, Offset, RecordRef, Timestamp, TopicName};
 
 use crate::ClientError;

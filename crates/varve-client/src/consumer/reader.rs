@@ -11,7 +11,7 @@ use varve_api::time::{duration_to_proto, ms_from_timestamp, timestamp_from_ms};
 use varve_api::v1;
 use varve_api::v1::ReadConsistency;
 use varve_api::v1::read_from::Start;
-use varve_telemetry::{KeyValue, SpanKind};
+use varve_env::telemetry::{KeyValue, SpanKind};
 use varve_types::{ApiError, Batch, Offset, Reason, Timestamp, TopicId, TopicName, meta};
 
 use super::batch::ConsumedBatch;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
-use varve_telemetry::{Span, SpanKind, Spans, TraceContext};
+use varve_env::telemetry::{Span, SpanKind, Spans, TraceContext};
 use varve_types::{
     BatchBuilder, HeaderRef, Limits, PRODUCER_BATCHES_MAX, PushError, RECORD_HEADERS_MAX, Timestamp,
 };

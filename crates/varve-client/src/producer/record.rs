@@ -1,7 +1,7 @@
 //! The records that a producer sends.
 
 use bytes::Bytes;
-use varve_telemetry::TraceContext;
+use varve_env::telemetry::TraceContext;
 use varve_types::{Header, Timestamp};
 
 /// Overhead of a queued record, in bytes.

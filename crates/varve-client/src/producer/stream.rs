@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::Streaming;
 use varve_api::v1;
-use varve_telemetry::TraceContext;
+use varve_env::telemetry::TraceContext;
 use varve_types::{ApiError, Reason, TopicName};
 
 use super::Acks;

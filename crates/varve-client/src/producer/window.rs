@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use tokio::time::Instant;
-use varve_telemetry::{Span, TraceContext};
+use varve_env::telemetry::{Span, TraceContext};
 use varve_types::{ApiError, PRODUCER_BATCHES_MAX, Reason, meta};
 
 use super::Acks;

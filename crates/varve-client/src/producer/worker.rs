@@ -8,7 +8,7 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use varve_api::v1;
 use varve_api::v1::produce_stream_response::Result as Answer;
-use varve_telemetry::KeyValue;
+use varve_env::telemetry::KeyValue;
 use varve_types::{
     ApiError, Batch, BatchBuilder, BatchError, BuildError, Compression, HeaderRef, Offset, ProducerEpoch,
     ProducerId, Reason, RecordRef, Sequence, Timestamp, meta,

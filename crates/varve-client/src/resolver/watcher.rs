@@ -8,7 +8,7 @@ use tokio::time::{sleep, timeout};
 use tonic::Streaming;
 use varve_api::limits::WATCH_HEARTBEAT_MS;
 use varve_api::v1;
-use varve_telemetry::Spans;
+use varve_env::telemetry::Spans;
 use varve_types::{ApiError, Reason};
 
 use super::{ListSource, Resolver};

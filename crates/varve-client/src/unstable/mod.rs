@@ -10,7 +10,7 @@ mod requests;
 pub use debug::CollectedFile;
 pub use varve_api as api;
 use varve_env::Env;
-use varve_telemetry::Telemetry;
+use varve_env::telemetry::Telemetry;
 
 use crate::{Client, ClientBuilder};
 

@@ -8,9 +8,9 @@ use std::time::Duration;
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
-use varve_cert::CertificateFiles;
-use varve_cert::testing::{NEW, TestPki};
 use varve_client::{ClientTls, ClientTlsSettings, TlsFiles};
+use varve_tls::cert::CertificateFiles;
+use varve_tls::cert::testing::{NEW, TestPki};
 use varve_tls::{ServerTls, ServerTlsSettings, TlsVersion};
 
 /// A certificate authority with a server and a client certificate.

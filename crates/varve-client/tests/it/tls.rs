@@ -5,11 +5,11 @@ use std::sync::Arc;
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpListener;
 use varve_api::v1::ReadConsistency;
-use varve_cert::testing::{EXPIRED, NEW};
 use varve_client::rustls::pki_types::pem::PemObject;
 use varve_client::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use varve_client::rustls::{ClientConfig, RootCertStore, crypto};
 use varve_client::{Client, ClientBuilder, ClientTls, PickLeader, TlsProblem};
+use varve_tls::cert::testing::{EXPIRED, NEW};
 use varve_types::Reason;
 
 use crate::fake::{FakeCluster, TOPIC};
@@ -277,7 +277,7 @@ async fn connects_with_a_configuration_of_rustls() {
         roots.add(CertificateDer::from_pem_file(files.ca).expect("valid PEM")).expect("a valid CA");
         let cert = CertificateDer::from_pem_file(files.cert).expect("valid PEM");
         let key = PrivateKeyDer::from_pem_file(files.key).expect("valid PEM");
-        let config = ClientConfig::builder_with_provider(Arc::new(crypto::ring::default_provider()))
+        let config = ClientConfig::builder_with_provider(Arc::new(crypto::aws_lc_rs::default_provider()))
             .with_safe_default_protocol_versions()
             .expect("the provider supports them")
             .with_root_certificates(roots)

@@ -1,12 +1,12 @@
 //! The pages of consumer groups: their lag, members and offsets, and the form that resets offsets.
 
+use crate::display::groups::{GroupLag, UNKNOWN_LAG, format_lag, lag_ms, short_id, state_name};
+use crate::display::position::StartPosition;
+use crate::display::text::{count, human_count, plural};
+use crate::display::time::now_ms;
 use futures::future::join;
 use futures::{StreamExt, stream};
 use maud::{Markup, html};
-use varve_admin::groups::{GroupLag, UNKNOWN_LAG, format_lag, lag_ms, short_id, state_name};
-use varve_admin::position::StartPosition;
-use varve_admin::text::{count, human_count, plural};
-use varve_admin::time::now_ms;
 use varve_api::v1::{DescribeGroupResponse, GroupMember, GroupState, GroupSummary};
 use varve_client::ReadFrom;
 use varve_client::admin::{OffsetChange, ResetError};

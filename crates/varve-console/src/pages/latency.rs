@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use crate::display::text::count;
 use futures::future::join_all;
 use maud::{Markup, html};
-use varve_admin::text::count;
 use varve_api::time::duration_from_proto;
 use varve_api::v1::{ProduceRecord, ProduceRequest, Server, TraceStage};
 

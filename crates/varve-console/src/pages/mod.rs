@@ -11,10 +11,10 @@ mod topics;
 
 use std::time::Duration;
 
+use crate::display::position::{StartPosition, parse_start};
+use crate::display::text::human_count;
 use hyper::StatusCode;
 use maud::{Markup, html};
-use varve_admin::position::{StartPosition, parse_start};
-use varve_admin::text::human_count;
 use varve_api::v1::Topic;
 use varve_types::TopicName;
 

@@ -1,8 +1,8 @@
 //! The overview: the health and the activity of the cluster.
 
+use crate::display::text::{human_bytes, plural};
 use futures::future::join;
 use maud::{Markup, html};
-use varve_admin::text::{human_bytes, plural};
 use varve_api::v1::{GetClusterHealthResponse, Server, ServerState};
 
 use super::{rounded, time};

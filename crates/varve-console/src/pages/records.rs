@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
+use crate::display::position::StartPosition;
+use crate::display::text::{count, human_bytes, human_count, plural};
+use crate::display::time::{format_time, now_ms};
+use crate::display::topics::record_count;
 use hyper::StatusCode;
 use maud::{Markup, html};
-use varve_admin::position::StartPosition;
-use varve_admin::text::{count, human_bytes, human_count, plural};
-use varve_admin::time::{format_time, now_ms};
-use varve_admin::topics::record_count;
 use varve_api::time::{ms_from_timestamp, timestamp_from_ms};
 use varve_api::v1::read_from::Start;
 use varve_api::v1::{Partition, Record, Topic};

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use crate::display::text::{human_bytes, human_count, human_duration, plural};
+use crate::display::topics::{OK, ReplicationCheck, describe_records, record_count, topic_bytes};
 use maud::{Markup, html};
-use varve_admin::text::{human_bytes, human_count, human_duration, plural};
-use varve_admin::topics::{OK, ReplicationCheck, describe_records, record_count, topic_bytes};
 use varve_api::v1::{AlterTopicRequest, Server, Topic, TopicSettings};
 use varve_types::TopicName;
 
@@ -266,7 +266,7 @@ pub(crate) async fn delete(console: &Console, name: &TopicName, form: &Fields) -
 
 #[cfg(test)]
 mod tests {
-    use varve_admin::text::parse_bytes;
+    use crate::display::text::parse_bytes;
 
     use super::*;
 

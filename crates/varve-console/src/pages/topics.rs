@@ -3,11 +3,11 @@
 use std::num::NonZeroU32;
 use std::time::Duration;
 
+use crate::display::text::{human_bytes, human_duration, parse_bytes, parse_duration, plural};
+use crate::display::topics::{OK, ReplicationCheck, records_cell, topic_bytes, topic_state};
 use futures::future::join;
 use futures::{StreamExt, stream};
 use maud::{Markup, html};
-use varve_admin::text::{human_bytes, human_duration, parse_bytes, parse_duration, plural};
-use varve_admin::topics::{OK, ReplicationCheck, records_cell, topic_bytes, topic_state};
 use varve_api::v1::{CreateTopicRequest, Partition, Server, Topic, TopicSettings};
 
 use super::{CALLS_AT_ONCE, DESCRIBE_TIMEOUT, ROWS_MAX, rounded};

@@ -7,8 +7,8 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use std::fmt::Debug;
 use std::time::Instant;
+use varve_env::telemetry::{Histogram, KeyValue, Telemetry, catalogue};
 use varve_net::{Payload, PeerClient, PeerHandler, PeerLane};
-use varve_telemetry::{Histogram, KeyValue, Telemetry, catalogue};
 use varve_types::{NodeId, PartitionId};
 
 /// Sends requests to other nodes. Requests to the same node, group and lane should arrive in the order in which the

@@ -19,8 +19,8 @@ use openraft::raft::{
 use openraft::storage::{Snapshot, SnapshotMeta};
 use std::sync::Arc;
 use std::time::Instant;
+use varve_env::telemetry::TraceContext;
 use varve_storage::{Entry, EntryKind, LogId};
-use varve_telemetry::TraceContext;
 use varve_types::{Index, NodeId, Offset, PartitionId, Term, Timestamp};
 
 /// Bytes of the sender's wall clock: after the group in a request, at the end of a response.

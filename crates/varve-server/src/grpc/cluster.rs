@@ -19,9 +19,9 @@ use varve_broker::{
     Broker, ClusterHealth, NodeReport, PartitionDescription, Principal, RequestContext, Shutdown,
     UnopenedReplica,
 };
-use varve_cert::CommonName;
 use varve_controller::{CleanupPolicy, FeatureLevel, SettingsChange, TopicSettings};
 use varve_storage::{SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN};
+use varve_tls::cert::CommonName;
 use varve_types::{ApiError, NodeId, Offset, RECORD_BYTES_SETTING_MAX, Reason, TopicName};
 
 use super::convert::{context, respond, server_to_proto, servers_response, to_proto_time};

@@ -10,8 +10,8 @@ use varve_broker::error::invalid;
 use varve_broker::fetch::{FetchRequest, FetchedRecord, OutOfRange, Piece, ReadStart};
 use varve_broker::{Broker, Principal, RequestContext};
 use varve_controller::{FeatureLevel, NodeState};
+use varve_env::telemetry::TraceContext;
 use varve_replica::{Consistency, Start};
-use varve_telemetry::TraceContext;
 use varve_types::{ApiError, NodeId, Offset, Reason, Timestamp};
 
 /// The context of a request: its caller, as the access guard has identified it, and its headers.

@@ -16,8 +16,8 @@ use varve_api::v1::debug_service_server::DebugService;
 use varve_broker::error::{invalid, overloaded};
 use varve_broker::topics::Replica;
 use varve_broker::{Broker, NodeHealth};
+use varve_env::telemetry::TracedStage;
 use varve_storage::list_files;
-use varve_telemetry::TracedStage;
 use varve_types::{ApiError, PartitionId, Reason};
 
 use crate::telemetry::History;

@@ -19,8 +19,8 @@ use varve_broker::limits::{STREAM_BATCH_BYTES_MIN, STREAM_BYTES_IN_FLIGHT_MAX};
 use varve_broker::produce::{PendingProduce, ProduceSession};
 use varve_broker::topics::TopicPartition;
 use varve_broker::{Broker, Effort, MemoryPermit, RequestContext, Shutdown};
+use varve_env::telemetry::TraceContext;
 use varve_replica::{Acks, Produce, Produced};
-use varve_telemetry::TraceContext;
 use varve_types::{
     ApiError, BATCH_BYTES_MAX, Batch, BatchBuilder, Compression, HeaderRef, Limits, Offset, ProducerEpoch,
     ProducerId, Sequence, Timestamp,

@@ -78,7 +78,7 @@ mod tests {
 
     use varve_authz::{Authorizer, Model, Policy};
     use varve_broker::access::AccessControl;
-    use varve_telemetry::Telemetry;
+    use varve_env::telemetry::Telemetry;
 
     use super::*;
 

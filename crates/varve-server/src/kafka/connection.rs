@@ -581,12 +581,12 @@ mod tests {
     use varve_env::Env;
     use varve_env::disk::FaultyDisk;
     use varve_env::net::{Network, TcpNetwork};
+    use varve_env::telemetry::Telemetry;
     use varve_kafka::{
         FetchPartition, FetchRequest, FetchResponse, FetchTopic, OffsetFetchRequest, OffsetFetchRequestTopic,
         OffsetFetchResponse, PartitionProduceData, ResponseHeader, TopicProduceData,
     };
     use varve_net::{Mux, MuxLimits};
-    use varve_telemetry::Telemetry;
     use varve_types::{BatchBuilder, Compression, Offset, Timestamp, TopicName};
 
     use super::*;

@@ -94,26 +94,26 @@ pub(super) fn failure(error_code: ErrorCode, message: String) -> SaslAuthenticat
 mod tests {
     use std::sync::Arc;
 
+    use aws_lc_rs::{digest, hmac, pbkdf2};
     use base64::Engine;
     use base64::engine::general_purpose::STANDARD as BASE64;
     use bytes::Bytes;
     use futures::StreamExt;
-    use ring::{digest, hmac, pbkdf2};
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpStream;
     use varve_authz::{Authorizer, Model, Policy};
     use varve_broker::access::AccessControl;
     use varve_broker::{MemoryBudget, Principal, RequestContext};
-    use varve_cert::testing::{NEW, TestPki};
     use varve_env::Env;
     use varve_env::disk::FaultyDisk;
     use varve_env::net::{BoxStream, Network, TcpNetwork};
+    use varve_env::telemetry::Telemetry;
     use varve_kafka::{
         AlterUserScramCredentialsRequest, ApiKey, CredentialInfo, Frame, Message, MetadataRequest,
         RequestHeader, ResponseHeader, ScramCredentialDeletion, ScramCredentialUpsertion,
     };
     use varve_net::{Mux, MuxLimits, NodeCheck, Protocol};
-    use varve_telemetry::Telemetry;
+    use varve_tls::cert::testing::{NEW, TestPki};
     use varve_tls::{ClientTls, ServerTls, ServerTlsSettings, TlsFiles, TlsVersion};
 
     use super::*;

@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use varve_authz::{Action, Object};
 use varve_broker::error::invalid;
 use varve_broker::users::SaltedPassword;
-use varve_cert::CommonName;
 use varve_controller::ScramMechanism;
 use varve_kafka::{
     AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse, AlterUserScramCredentialsResult,
     CredentialInfo, DescribeUserScramCredentialsRequest, DescribeUserScramCredentialsResponse,
     DescribeUserScramCredentialsResult, ErrorCode, ScramCredentialUpsertion,
 };
+use varve_tls::cert::CommonName;
 use varve_types::{ApiError, Reason};
 
 use super::error::KafkaError;

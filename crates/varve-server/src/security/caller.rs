@@ -7,8 +7,8 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 use varve_broker::ReceiveLimit;
-use varve_cert::subject_of;
 use varve_net::Connection;
+use varve_tls::cert::subject_of;
 
 use super::PeerRule;
 use crate::limits::HTTP_WRITE_TIMEOUT;

@@ -16,7 +16,7 @@ use varve_authz::{Authorizer, Model, Object, Policy, Requirement, RpcObject, rpc
 use varve_broker::Principal;
 use varve_broker::access::{AccessControl, log_denial, permission_denied};
 use varve_broker::error::overloaded;
-use varve_telemetry::Telemetry;
+use varve_env::telemetry::Telemetry;
 use varve_types::{ApiError, Reason};
 
 use super::{Caller, ConnectInfo, PeerRegistry};
@@ -170,8 +170,8 @@ fn unauthenticated(reason: &str, addr: SocketAddr, method: &str) -> ApiError {
 
 #[cfg(test)]
 mod tests {
+    use crate::export::testing::readable_metrics;
     use varve_authz::Action;
-    use varve_exporter::testing::readable_metrics;
 
     use super::*;
 

@@ -1,7 +1,7 @@
 //! Which certificates belong to nodes of this cluster.
 
-use varve_cert::{NodeName, NodeUri, node_of};
 use varve_tls::VerifiedCertificate;
+use varve_tls::cert::{NodeName, NodeUri, node_of};
 
 /// Distinguishes nodes of this cluster from clients. A node's certificate has the URI `varve://CLUSTER/node/NAME`.
 #[derive(Clone, Debug)]

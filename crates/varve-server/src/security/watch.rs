@@ -6,8 +6,8 @@ use std::time::{Duration, SystemTime};
 
 use tokio::sync::Notify;
 use tokio::time::{MissedTickBehavior, interval};
-use varve_cert::Description;
 use varve_env::{Env, ReportedError};
+use varve_tls::cert::Description;
 use varve_tls::{ServerTls, TlsError};
 
 use super::PeerRule;
@@ -143,7 +143,7 @@ fn warn_about(file: &Path, certificate: &[u8], now: SystemTime) {
 mod tests {
     use std::fs;
 
-    use varve_cert::testing::{NEW, TestPki};
+    use varve_tls::cert::testing::{NEW, TestPki};
     use varve_tls::{ServerTlsSettings, TlsFiles, TlsVersion};
 
     use super::*;

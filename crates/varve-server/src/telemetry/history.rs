@@ -14,7 +14,7 @@ use varve_api::v1;
 use varve_broker::Broker;
 use varve_broker::groups::GroupLag;
 use varve_broker::metrics::TrafficCounters;
-use varve_telemetry::{CommitTimes, Stage};
+use varve_env::telemetry::{CommitTimes, Stage};
 use varve_types::TopicId;
 
 use super::{SpaceWatch, process};

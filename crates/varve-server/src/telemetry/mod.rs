@@ -1,5 +1,5 @@
 //! The node's metrics, request logs and traces. Each part registers what it measures with
-//! [`varve_telemetry::Telemetry`]; without an exporter all of it is idle.
+//! [`varve_env::telemetry::Telemetry`]; without an exporter all of it is idle.
 //!
 //! - `rpc`: every request: duration, errors, span.
 //! - `report`: values that are read when metrics are collected.

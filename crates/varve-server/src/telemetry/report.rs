@@ -8,11 +8,11 @@ use varve_broker::metrics::{StreamLag, Traffic};
 use varve_broker::replicas::FollowerLag;
 use varve_broker::topics::{Replica, Topic, Topics};
 use varve_broker::{Broker, NodeHealth};
+use varve_env::telemetry::{KeyValue, Metric, Observer, Telemetry, catalogue as c};
 use varve_gossip::MemberStatus;
 use varve_net::{ConnectionStats, MuxLimits, Protocol, RejectReason};
 use varve_replica::Partition;
 use varve_storage::Storage;
-use varve_telemetry::{KeyValue, Metric, Observer, Telemetry, catalogue as c};
 
 use super::SpaceWatch;
 use super::process;

@@ -16,7 +16,7 @@ use varve_api::status::from_status;
 use varve_api::with_end_callback;
 use varve_authz::{RPCS, rpc_rule};
 use varve_env::LogLimiter;
-use varve_telemetry::{
+use varve_env::telemetry::{
     BoundHistogram, BoundUpDownGauge, Counter, Histogram, KeyValue, Span, SpanKind, Spans, Telemetry,
     TraceContext, UpDownGauge, catalogue,
 };
@@ -353,8 +353,8 @@ mod tests {
     use std::net::SocketAddr;
     use std::sync::atomic::{AtomicUsize, Ordering};
 
-    use varve_exporter::testing::readable_metrics;
-    use varve_telemetry::{SpanRecord, SpanSink};
+    use crate::export::testing::readable_metrics;
+    use varve_env::telemetry::{SpanRecord, SpanSink};
 
     use super::*;
     use crate::security::ConnectionExpiry;

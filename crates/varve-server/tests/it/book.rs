@@ -9,7 +9,7 @@ use varve_api::log_v1::log_client::LogClient;
 use varve_api::status::from_status;
 use varve_env::Env;
 use varve_env::disk::FaultyDisk;
-use varve_exporter::testing::readable_metrics;
+use varve_server::export::testing::readable_metrics;
 use varve_types::Reason;
 
 use crate::support::{TestNode, config, connect, env_on, refused, values, within};

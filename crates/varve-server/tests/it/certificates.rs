@@ -9,9 +9,9 @@ use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
 use tonic::codegen::http::Uri;
 use tonic::transport::{Channel, Endpoint};
-use varve_cert::CertificateFiles;
-use varve_cert::testing::{EXPIRED, NEW, TestPki};
 use varve_server::{AclFiles, NodeConfig, SecurityConfig};
+use varve_tls::cert::CertificateFiles;
+use varve_tls::cert::testing::{EXPIRED, NEW, TestPki};
 use varve_tls::{ClientTls, ClientTlsSettings, HandshakeError, ServerTlsSettings, TlsFiles, TlsVersion};
 
 /// The default policy of the tests.

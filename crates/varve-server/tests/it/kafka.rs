@@ -13,7 +13,6 @@ use tokio::net::{TcpSocket, TcpStream};
 use varve_broker::limits::PRODUCE_BYTES_IN_FLIGHT_MAX;
 use varve_env::Env;
 use varve_env::disk::FaultyDisk;
-use varve_exporter::testing::readable_metrics;
 use varve_kafka::{
     ApiKey, ApiVersionsRequest, ConsumerGroupHeartbeatRequest, CreatableTopic, CreatableTopicConfig,
     CreatePartitionsRequest, CreatePartitionsTopic, CreateTopicsRequest, DeleteGroupsRequest,
@@ -25,6 +24,7 @@ use varve_kafka::{
     PartitionProduceData, ProduceRequest, Request, RequestHeader, ResponseHeader, TopicProduceData,
 };
 use varve_server::KAFKA_PRODUCE_BYTES_MAX;
+use varve_server::export::testing::readable_metrics;
 use varve_types::{Batch, BatchBuilder, Compression, Limits, Timestamp};
 
 use crate::support::{TOPIC, TestNode, config, env_on, within};

@@ -10,6 +10,7 @@ mod cluster_health;
 mod consume;
 mod debug;
 mod errors;
+mod export;
 mod groups;
 mod health;
 mod hostile;

@@ -26,7 +26,7 @@ use varve_client::{Client, ProducerRecord};
 use varve_controller::FeatureLevel;
 use varve_env::Env;
 use varve_env::disk::FaultyDisk;
-use varve_exporter::testing::readable_metrics;
+use varve_server::export::testing::readable_metrics;
 use varve_server::{Node, NodeConfig, StartError};
 use varve_tls::{ClientTls, HandshakeError, TlsFiles};
 use varve_types::{ApiError, Reason, meta};

@@ -56,7 +56,7 @@ pub(crate) fn segments(disk: &FaultyDisk) -> Vec<PathBuf> {
 }
 
 pub(crate) fn env_on(disk: &FaultyDisk) -> Env {
-    let telemetry = varve_exporter::testing::telemetry("varve-server");
+    let telemetry = varve_server::export::testing::telemetry("varve-server");
     Env { disk: Arc::new(disk.clone()), telemetry, ..Env::real() }
 }
 

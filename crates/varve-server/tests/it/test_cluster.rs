@@ -19,12 +19,12 @@ use varve_api::v1;
 use varve_api::v1::cluster_service_client::ClusterServiceClient;
 use varve_api::v1::log_service_client::LogServiceClient;
 use varve_env::disk::{CrashMode, FaultyDisk};
+use varve_env::telemetry::Telemetry;
 use varve_env::{Env, ManualClock};
-use varve_exporter::Exporter;
-use varve_exporter::testing::readable_metrics;
 use varve_gossip::{MemoryNetwork, Tags};
+use varve_server::export::Exporter;
+use varve_server::export::testing::readable_metrics;
 use varve_server::{Discovery, Node, NodeConfig, StartError};
-use varve_telemetry::Telemetry;
 
 use crate::support::{SOON, TOPIC, config, connect, consume_from, env_on, text, values, within};
 use crate::switchboard::Switchboard;

@@ -14,10 +14,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
 use varve_env::disk::{CrashMode, Disk, FaultyDisk};
+use varve_env::telemetry::Telemetry;
 use varve_env::{Blocking, Env, SeededEntropy};
 use varve_gossip::{MemoryNetwork, Tags};
 use varve_server::{Discovery, Node, NodeConfig};
-use varve_telemetry::Telemetry;
 
 /// Disk space that a node reserves for itself.
 pub(super) const RESERVE_BYTES: u64 = 1024 * 1024;

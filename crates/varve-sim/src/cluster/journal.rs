@@ -2,13 +2,13 @@
 //! order.
 
 use super::report::Totals;
+use crate::check::{
+    Commit, Event, GroupViolation, Outcome, Ownership, Request, Violation, check, check_group,
+};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::rc::Rc;
-use varve_check::{
-    Commit, Event, GroupViolation, Outcome, Ownership, Request, Violation, check, check_group,
-};
 use varve_client::types::Offset;
 
 /// A partition of a topic.

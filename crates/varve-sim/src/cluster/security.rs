@@ -1,6 +1,6 @@
 //! Certificates and policy of a secured cluster.
 //!
-//! Keys are random even for the same seed, since `ring` uses the kernel's generator directly. All data
+//! Keys are random even for the same seed, since aws-lc uses the kernel's generator directly. All data
 //! derived from them has a constant length, and nothing else affects the run, so that runs of a seed are
 //! still equal.
 
@@ -11,12 +11,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::{Duration, SystemTime};
-use varve_cert::testing::authority_with_fixed_signature_length;
-use varve_cert::{
+use varve_server::{AclFiles, SecurityConfig};
+use varve_tls::cert::testing::authority_with_fixed_signature_length;
+use varve_tls::cert::{
     AUTHORITY_FILE, Authority, CertificateDir, ClientRequest, ClusterName, CommonName, Existing, NodeName,
     NodeRequest, Validity,
 };
-use varve_server::{AclFiles, SecurityConfig};
 use varve_tls::{ClientTls, ClientTlsSettings, ServerTlsSettings, TlsError, TlsFiles, TlsVersion};
 
 /// The subject that creates the topics.

@@ -1,8 +1,8 @@
 //! Clients that append values in batches and read.
 
 use super::recorder::Recorder;
+use crate::check::{Outcome, Request};
 use std::cell::RefCell;
-use varve_check::{Outcome, Request};
 use varve_env::{Entropy, SeededEntropy};
 use varve_replica::{Acks, Consistency, Partition, Produce, ProduceError, ReadError};
 use varve_types::{

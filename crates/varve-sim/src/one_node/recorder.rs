@@ -1,10 +1,10 @@
 //! Records the operations of clients. Each event advances its clock by one tick, so that real time has no
 //! effect.
 
+use crate::check::{Event, Outcome, Request};
 use std::cell::RefCell;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::rc::Rc;
-use varve_check::{Event, Outcome, Request};
 
 /// Records a history. Clones share it.
 #[derive(Clone, Debug, Default)]

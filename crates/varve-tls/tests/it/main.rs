@@ -8,8 +8,8 @@ use std::sync::Arc;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, RootCertStore};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
-use varve_cert::testing::{EXPIRED, NEW, TestPki};
-use varve_cert::{CertificateFiles, certificates, read};
+use varve_tls::cert::testing::{EXPIRED, NEW, TestPki};
+use varve_tls::cert::{CertificateFiles, certificates, read};
 use varve_tls::{
     Alpn, ClientTls, ClientTlsSettings, HandshakeError, ServerTls, ServerTlsSettings, TLS_FILE_BYTES_MAX,
     TlsError, TlsFiles, TlsVersion, VerifiedCertificate,
@@ -321,7 +321,7 @@ fn errors_name_the_file_and_contain_no_key() {
 async fn accepts_tls_1_2(pki: &TestPki, server: &ServerTls) -> bool {
     let mut roots = RootCertStore::empty();
     roots.add(pki.authority().certificate_der().to_vec().into()).unwrap();
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let config = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS12])
         .unwrap()

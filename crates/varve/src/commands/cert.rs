@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use clap::{ArgGroup, Args, Subcommand};
-use varve_cert::{
+use varve_gossip::{GossipKey, GossipKeyRing};
+use varve_tls::cert::{
     AUTHORITY_FILE, Authority, AuthorityError, CertificateDir, ClientRequest, ClusterName, CommonName,
     Description, DirectoryError, Existing, Issued, NodeName, NodeRequest, Revocations, ServerAddress,
     Validity,
 };
-use varve_gossip::{GossipKey, GossipKeyRing};
 
 use crate::cli::Verbosity;
 use crate::commands::gossip::key_failure;
@@ -282,7 +282,7 @@ fn issue(args: IssueArgs, verbosity: Verbosity) -> Result<(), Failure> {
 
 /// Describes the first certificate in a file. `None` if it cannot be read.
 pub(crate) fn read_certificate(file: &Path, now: SystemTime) -> Option<Description> {
-    let chain = varve_cert::certificates(&varve_cert::read(file).ok()?).ok()?;
+    let chain = varve_tls::cert::certificates(&varve_tls::cert::read(file).ok()?).ok()?;
     Description::of(chain.first()?, now).ok()
 }
 
@@ -350,8 +350,8 @@ fn revoke(args: &RevokeArgs, verbosity: Verbosity) -> Result<(), Failure> {
 /// Adds a certificate to the list. Returns `false` if the list has it already.
 fn revoke_file(file: &Path, list: &mut Revocations, authority: &Authority) -> Result<bool, Failure> {
     let invalid = |error: &dyn std::fmt::Display| Failure::usage(format!("{}: {error}", file.display()));
-    let text = varve_cert::read(file).map_err(|error| read_failure(file, &error))?;
-    let chain = varve_cert::certificates(&text).map_err(|error| invalid(&error))?;
+    let text = varve_tls::cert::read(file).map_err(|error| read_failure(file, &error))?;
+    let chain = varve_tls::cert::certificates(&text).map_err(|error| invalid(&error))?;
     // Intermediate certificates in the same file stay valid.
     let certificate = chain.first().expect("a file without certificates is an error");
     list.revoke(certificate, authority, SystemTime::now()).map_err(|error| invalid(&error))

@@ -8,9 +8,9 @@ use std::time::Duration;
 use clap::Args;
 use futures::FutureExt;
 use tokio::time::{Instant, sleep};
-use varve_admin::position::{EndPosition, StartPosition, parse_end, parse_start};
 use varve_api::v1::Topic;
 use varve_client::{ClientError, ConsumedBatch, Consumer, ConsumerBuilder, ReadFrom};
+use varve_console::display::position::{EndPosition, StartPosition, parse_end, parse_start};
 use varve_types::{Offset, Timestamp, TopicId, TopicName};
 
 use self::render::{RawFormat, Renderer};

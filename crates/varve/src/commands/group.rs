@@ -3,12 +3,12 @@
 use clap::{Args, Subcommand};
 use futures::{StreamExt, stream};
 use serde::Serialize;
-use varve_admin::groups::{GroupLag, UNKNOWN_LAG, format_lag, lag_ms, short_id, state_name};
-use varve_admin::position::{StartPosition, parse_start};
 use varve_api::time::ms_from_timestamp;
 use varve_api::v1;
 use varve_client::ClientError;
 use varve_client::admin::{OffsetChange, ResetError};
+use varve_console::display::groups::{GroupLag, UNKNOWN_LAG, format_lag, lag_ms, short_id, state_name};
+use varve_console::display::position::{StartPosition, parse_start};
 use varve_types::{Offset, Reason, TopicName};
 
 use crate::cli::{ConnectArgs, Verbosity, topic_name};

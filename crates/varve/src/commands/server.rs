@@ -9,13 +9,13 @@ use clap::Args;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::runtime::Builder;
 use varve_env::Env;
-use varve_exporter::{ExportSettings, Exporter};
+use varve_env::telemetry::Telemetry;
 use varve_gossip::{GossipKeyRing, StartError as GossipStartError};
+use varve_server::export::{ExportSettings, Exporter};
 use varve_server::{
     BuildInfo, ClusterError, Discovery, FatalError, GossipSettings, Node, NodeConfig, OpsPages, StartError,
 };
 use varve_storage::OpenError;
-use varve_telemetry::Telemetry;
 
 use super::gossip::key_failure;
 use super::version::{COMMIT, VERSION};

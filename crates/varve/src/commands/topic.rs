@@ -8,9 +8,9 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use futures::{StreamExt, stream};
 use tokio::time::{Instant, sleep};
-use varve_admin::position::{EndPosition, parse_end};
 use varve_api::v1::{AlterTopicRequest, CreateTopicRequest, Topic, TopicSettings};
 use varve_client::{Client, ClientError, ReadFrom};
+use varve_console::display::position::{EndPosition, parse_end};
 use varve_types::{Reason, Timestamp, TopicName, meta};
 
 use self::describe::{TopicDescription, TopicRow};

@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use clap::builder::BoolishValueParser;
 use clap::{Arg, ArgAction, Args, Command, ValueEnum};
-use varve_cert::NodeName;
 use varve_tls::TlsVersion;
+use varve_tls::cert::NodeName;
 
 use crate::text::{number_from, number_in, parse_bytes, parse_duration};
 

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use crate::support::{mode, run, varve};
 
-const CFSSL: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../varve-cert/tests/cfssl");
+const CFSSL: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../varve-tls/tests/cfssl");
 
 /// Creates a CA in a directory.
 fn authority(dir: &Path) -> String {

@@ -1,7 +1,7 @@
 //! A cluster of three processes under load with failures. No acknowledged record is lost or duplicated, no read returns
 //! wrong data, and clients see no errors.
 //!
-//! [`Fleet`] runs the processes, [`Load`] the clients, and [`Recorder`] records their requests, which `varve-check`
+//! [`Fleet`] runs the processes, [`Load`] the clients, and [`Recorder`] records their requests, which `varve_sim::check`
 //! checks at the end.
 
 mod cpu_limit;

@@ -3,9 +3,9 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use varve_cert::AUTHORITY_FILE;
-use varve_cert::testing::TestPki;
-pub(crate) use varve_cert::testing::{EXPIRED, NEW};
+use varve_tls::cert::AUTHORITY_FILE;
+use varve_tls::cert::testing::TestPki;
+pub(crate) use varve_tls::cert::testing::{EXPIRED, NEW};
 
 /// Node name of test servers.
 pub(crate) const NODE: &str = "node-1";

@@ -213,8 +213,8 @@ fn a_scrape_has_exactly_the_documented_metrics() {
     // Causes an error, an access decision and a denial.
     dev.run(&["topic", "describe", "nothing"]).fails(5, "nothing");
     let reference: BTreeSet<String> =
-        varve_telemetry::catalogue::ALL.iter().flat_map(|metric| metric.prometheus_series()).collect();
-    let optional: BTreeSet<String> = varve_telemetry::catalogue::ALL
+        varve_env::telemetry::catalogue::ALL.iter().flat_map(|metric| metric.prometheus_series()).collect();
+    let optional: BTreeSet<String> = varve_env::telemetry::catalogue::ALL
         .iter()
         .filter(|metric| OPTIONAL_METRICS.contains(&metric.name))
         .flat_map(|metric| metric.prometheus_series())

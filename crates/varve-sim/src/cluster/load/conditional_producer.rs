@@ -2,11 +2,11 @@
 
 use super::producer::{is_unexpected, outcome_of};
 use super::{Load, pause};
+use crate::check::{Outcome, Request};
 use crate::cluster::host::chain;
 use crate::cluster::journal::TopicPartition;
 use crate::cluster::text::text_of;
 use std::rc::Rc;
-use varve_check::{Outcome, Request};
 use varve_client::Client;
 use varve_client::unstable::api::v1::{ProduceRecord, ProduceRequest, ReadConsistency};
 use varve_env::SeededEntropy;

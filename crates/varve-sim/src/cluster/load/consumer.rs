@@ -1,12 +1,12 @@
 //! Consumers that follow a partition from its start, on any replica.
 
 use super::Load;
+use crate::check::{Outcome, Request};
 use crate::cluster::host::chain;
 use crate::cluster::journal::TopicPartition;
 use crate::cluster::text::value_of;
 use std::sync::Arc;
 use std::time::Duration;
-use varve_check::{Outcome, Request};
 use varve_client::types::Offset;
 use varve_client::{
     Client, ClientError, ConsumedBatch, Consumer, PartitionServer, PartitionServers, Picker, ReadFrom,

@@ -2,11 +2,11 @@
 
 use super::producer::is_unexpected;
 use super::{Load, pause};
+use crate::check::{Outcome, Request};
 use crate::cluster::host::chain;
 use crate::cluster::journal::TopicPartition;
 use crate::cluster::text::value_of;
 use std::rc::Rc;
-use varve_check::{Outcome, Request};
 use varve_client::unstable::api::v1;
 use varve_client::unstable::api::v1::ReadConsistency;
 use varve_client::{Client, ClientError};

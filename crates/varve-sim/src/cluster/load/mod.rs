@@ -22,8 +22,8 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use varve_client::Client;
 use varve_client::unstable::UnstableOptions;
+use varve_env::telemetry::Telemetry;
 use varve_env::{Blocking, Entropy, Env, SeededEntropy, TaskSpawn};
-use varve_telemetry::Telemetry;
 
 pub(super) use consumer::read_replica;
 pub(super) use producer::probe;

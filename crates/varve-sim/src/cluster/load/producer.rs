@@ -1,13 +1,13 @@
 //! Idempotent producers: pipelined, in order, each record once.
 
 use super::{Load, pause};
+use crate::check::{Outcome, Request};
 use crate::cluster::host::chain;
 use crate::cluster::journal::{Journal, Op, TopicPartition};
 use crate::cluster::text::text_of;
 use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::Duration;
-use varve_check::{Outcome, Request};
 use varve_client::types::Reason;
 use varve_client::{Client, ClientError, Delivery, Producer, ProducerRecord};
 use varve_env::{Entropy, SeededEntropy};

@@ -5,7 +5,9 @@ use std::time::SystemTime;
 
 use clap::Args;
 use serde::Serialize;
-use varve_cert::{CrlDescription, Description, Finding, InspectError, Inspected, NodeUri, Role, inspect};
+use varve_tls::cert::{
+    CrlDescription, Description, Finding, InspectError, Inspected, NodeUri, Role, inspect,
+};
 
 use super::read_failure;
 use crate::failure::{Exit, Failure};
@@ -73,7 +75,7 @@ pub(super) fn run(args: &ShowArgs) -> Result<(), Failure> {
     let now = SystemTime::now();
     let mut shown = Vec::new();
     for file in &args.files {
-        let text = varve_cert::read(file).map_err(|error| read_failure(file, &error))?;
+        let text = varve_tls::cert::read(file).map_err(|error| read_failure(file, &error))?;
         match inspect(&text, now) {
             Ok(found) => shown.extend(found.into_iter().map(|found| ShownItem::new(file, found))),
             // `certs/*.pem` includes the keys.

@@ -5,8 +5,8 @@ use std::time::Duration;
 use clap::Args;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
-use varve_admin::topics::{OK, ReplicationCheck, server_name, server_names};
 use varve_api::v1::{GetClusterHealthResponse, LaggingReplica};
+use varve_console::display::topics::{OK, ReplicationCheck, server_name, server_names};
 
 use crate::cli::ConnectArgs;
 use crate::commands::connection::Connection;

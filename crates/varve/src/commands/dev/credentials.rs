@@ -7,7 +7,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use varve_cert::{
+use varve_tls::cert::{
     Authority, AuthorityError, CertificateDir, ClientRequest, ClusterName, CommonName, Description,
     DirectoryError, EXPIRES_SOON, Existing, Issued, NodeName, NodeRequest, ServerAddress, Validity,
 };
@@ -93,7 +93,7 @@ impl Credentials {
 
     fn tls_settings(&self, name: &str) -> TlsSettings {
         TlsSettings {
-            ca_file: self.dir.file(varve_cert::AUTHORITY_FILE),
+            ca_file: self.dir.file(varve_tls::cert::AUTHORITY_FILE),
             cert_file: self.certificate(name),
             key_file: self.dir.file(&format!("{name}-key.pem")),
             server_name: None,
@@ -119,7 +119,7 @@ impl Credentials {
 
     /// Whether there is a CA that does not expire soon.
     fn has_authority(&self, now: SystemTime) -> bool {
-        let authority = read_certificate(&self.dir.file(varve_cert::AUTHORITY_FILE), now);
+        let authority = read_certificate(&self.dir.file(varve_tls::cert::AUTHORITY_FILE), now);
         authority.is_some_and(|authority| is_valid_for(&authority, AUTHORITY_VALIDITY_MIN, now))
     }
 

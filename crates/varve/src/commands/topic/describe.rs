@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use serde::Serialize;
-use varve_admin::topics::{
+use varve_api::time::ms_from_timestamp;
+use varve_api::v1::{CleanupPolicy, Partition, Server, Topic, TopicSettings, TopicSummary};
+use varve_console::display::topics::{
     ReplicationCheck, describe_records, record_count, records_cell, server_name, server_names, topic_bytes,
     topic_records, topic_state,
 };
-use varve_api::time::ms_from_timestamp;
-use varve_api::v1::{CleanupPolicy, Partition, Server, Topic, TopicSettings, TopicSummary};
 
 use crate::failure::Failure;
 use crate::output::Column::{Number, State, Text};

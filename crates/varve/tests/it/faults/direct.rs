@@ -6,10 +6,10 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tonic::transport::{Channel, Endpoint};
-use varve_check::{Outcome, Request};
 use varve_client::unstable::api::status::from_status;
 use varve_client::unstable::api::v1;
 use varve_client::unstable::api::v1::log_service_client::LogServiceClient;
+use varve_sim::check::{Outcome, Request};
 
 use super::TOPIC;
 use super::load::{FREE_SESSION, Load, tail_read, text_of};

@@ -7,12 +7,12 @@ use tokio::runtime::Runtime;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
-use varve_check::{Outcome, Request};
 use varve_client::types::Offset;
 use varve_client::unstable::api::v1::ReadConsistency;
 use varve_client::{
     Client, ConsumedBatch, Delivery, PartitionServer, PartitionServers, Picker, ProducerRecord,
 };
+use varve_sim::check::{Outcome, Request};
 
 use super::fleet::Fleet;
 use super::recorder::Recorder;

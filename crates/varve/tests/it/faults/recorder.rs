@@ -1,11 +1,11 @@
-//! The history of all requests, for `varve-check`.
+//! The history of all requests, for `varve_sim::check`.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
-use varve_check::{Event, Outcome, Request, Violation, check};
 use varve_client::types::Offset;
+use varve_sim::check::{Event, Outcome, Request, Violation, check};
 
 /// Number of violations that are printed.
 const VIOLATIONS_SHOWN: usize = 20;

@@ -1,0 +1,222 @@
+//! The state of partitions and topics in words, and their sizes.
+
+use varve_api::v1::{Partition, Server, ServerState, Topic};
+use varve_types::replicas_wanted;
+
+use crate::display::text::{count, human_count, plural};
+
+/// The state of a partition without problems.
+pub const OK: &str = "ok";
+
+/// Compares the replicas of the partitions of a topic with the servers that are alive.
+#[derive(Debug)]
+pub struct ReplicationCheck<'a> {
+    servers: &'a [Server],
+    /// Number of replicas that each partition should have.
+    target: usize,
+}
+
+impl<'a> ReplicationCheck<'a> {
+    /// `servers` are all servers of the cluster.
+    #[must_use]
+    pub fn new(servers: &'a [Server], replication_factor: u32) -> Self {
+        let active = servers.iter().filter(|server| server.state() == ServerState::Active).count();
+        Self { servers, target: replicas_wanted(replication_factor, active) }
+    }
+
+    /// Whether fewer replicas are alive than the partition should have.
+    #[must_use]
+    pub fn is_under_replicated(&self, partition: &Partition) -> bool {
+        self.live_replicas(partition) < self.target
+    }
+
+    /// The problems of a partition, the most severe first, or [`OK`].
+    #[must_use]
+    pub fn state(&self, partition: &Partition) -> String {
+        let mut problems = Vec::new();
+        if partition.leader.is_none() {
+            problems.push("no leader".to_owned());
+        }
+        if self.is_under_replicated(partition) {
+            let live = self.live_replicas(partition);
+            problems.push(format!("under-replicated ({live} of {} alive)", self.target));
+        }
+        if !partition.failed.is_empty() {
+            problems.push(format!("failed on {}", server_names(self.servers, &partition.failed)));
+        }
+        if !partition.leaving.is_empty() {
+            problems.push(format!("moving away from {}", server_names(self.servers, &partition.leaving)));
+        }
+        match partition.seen_by {
+            None => problems.push("offsets unknown".to_owned()),
+            // If the leader did not answer, another replica has reported the offsets, which can be out of date.
+            Some(reporter) if partition.leader != Some(reporter) => {
+                problems.push(format!("offsets reported by {}", server_name(self.servers, reporter)));
+            }
+            Some(_) => {}
+        }
+        if problems.is_empty() { OK.into() } else { problems.join(", ") }
+    }
+
+    fn live_replicas(&self, partition: &Partition) -> usize {
+        self.servers.iter().filter(|server| server.alive && partition.replicas.contains(&server.id)).count()
+    }
+}
+
+/// The state of a topic: [`OK`], or the state of one partition with a problem, and the number of the others. A
+/// partition without a leader has priority.
+#[must_use]
+pub fn topic_state(topic: &Topic, servers: &[Server]) -> String {
+    let replication = ReplicationCheck::new(servers, topic.replication_factor);
+    let states = topic.partitions.iter().map(|partition| (partition, replication.state(partition)));
+    let problems: Vec<(&Partition, String)> = states.filter(|(_, state)| state != OK).collect();
+    let Some((partition, state)) = problems.iter().min_by_key(|(partition, _)| partition.leader.is_some())
+    else {
+        return OK.into();
+    };
+    let others = match problems.len() - 1 {
+        0 => String::new(),
+        others => format!(" and {others} more"),
+    };
+    format!("{state}: partition {}{others}", partition.partition)
+}
+
+/// Number of records in a partition; `None` if no server has reported its offsets.
+#[must_use]
+pub fn record_count(partition: &Partition) -> Option<u64> {
+    Some(partition.high_watermark?.saturating_sub(partition.log_start_offset.unwrap_or(0)))
+}
+
+/// Number of records in all partitions of a topic; `None` if some of them are unknown.
+#[must_use]
+pub fn topic_records(topic: &Topic) -> Option<u64> {
+    topic.partitions.iter().map(record_count).sum()
+}
+
+/// The number of records of a topic in words: `1,234 records`, or `at least 5 records; 2 partitions did not answer`.
+#[must_use]
+pub fn describe_records(topic: &Topic) -> String {
+    let (records, silent) = known_records(topic);
+    let known = match (records, silent) {
+        (_, 0) => return count(records, "record"),
+        (0, _) => "an unknown number of records".to_owned(),
+        _ => format!("at least {}", count(records, "record")),
+    };
+    format!("{known}; {} did not answer", plural(silent, "partition"))
+}
+
+/// The same for a table: `1,234`, or `at least 5`; `None` if no records are known and some partitions did not answer.
+#[must_use]
+pub fn records_cell(topic: &Topic) -> Option<String> {
+    match known_records(topic) {
+        (records, 0) => Some(human_count(records)),
+        (0, _) => None,
+        (records, _) => Some(format!("at least {}", human_count(records))),
+    }
+}
+
+/// Number of records in the partitions whose offsets are known, and number of the other partitions, for which no server
+/// has answered.
+fn known_records(topic: &Topic) -> (u64, usize) {
+    let known: Vec<u64> = topic.partitions.iter().filter_map(record_count).collect();
+    (known.iter().sum(), topic.partitions.len() - known.len())
+}
+
+/// Size of a topic in bytes, with one replica of each partition; `None` if that of a partition is unknown.
+#[must_use]
+pub fn topic_bytes(topic: &Topic) -> Option<u64> {
+    topic.partitions.iter().map(|partition| partition.size_bytes).sum()
+}
+
+/// The name of the server with this id, or `server 4` if the cluster no longer has it.
+#[must_use]
+pub fn server_name(servers: &[Server], id: u64) -> String {
+    let server = servers.iter().find(|server| server.id == id);
+    server.map_or_else(|| format!("server {id}"), |server| server.name.clone())
+}
+
+/// The names of servers, separated by commas.
+#[must_use]
+pub fn server_names(servers: &[Server], ids: &[u64]) -> String {
+    ids.iter().map(|id| server_name(servers, *id)).collect::<Vec<_>>().join(",")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn server(id: u64, alive: bool) -> Server {
+        Server {
+            id,
+            name: format!("node-{id}"),
+            alive,
+            state: ServerState::Active as i32,
+            ..Server::default()
+        }
+    }
+
+    #[test]
+    fn problems_of_partitions_are_shown() {
+        let state =
+            |servers: &[Server], partition: &Partition| ReplicationCheck::new(servers, 3).state(partition);
+        let of = |replicas: &[u64]| Partition {
+            leader: Some(1),
+            replicas: replicas.to_vec(),
+            seen_by: Some(1),
+            ..Partition::default()
+        };
+        let three = [server(1, true), server(2, true), server(3, true)];
+        assert_eq!(state(&three, &of(&[1, 2, 3])), "ok");
+        assert_eq!(state(&three[..1], &of(&[1])), "ok");
+        assert_eq!(state(&three[..2], &of(&[1])), "ok", "two replicas tolerate no more failures than one");
+        assert_eq!(state(&three, &of(&[1])), "under-replicated (1 of 3 alive)");
+        let one_dead = [server(1, true), server(2, true), server(3, false)];
+        assert_eq!(state(&one_dead, &of(&[1, 2, 3])), "under-replicated (2 of 3 alive)");
+        let lost = Partition { leader: None, leaving: vec![4, 5], seen_by: None, ..of(&[1, 2, 3]) };
+        assert_eq!(state(&three, &lost), "no leader, moving away from server 4,server 5, offsets unknown");
+        let unopened = Partition { failed: vec![2, 3], ..of(&[1, 2, 3]) };
+        assert_eq!(state(&three, &unopened), "failed on node-2,node-3");
+        let by_follower = Partition { seen_by: Some(2), ..of(&[1, 2, 3]) };
+        assert_eq!(state(&three, &by_follower), "offsets reported by node-2");
+        assert_eq!(state(&three, &Partition { seen_by: None, ..by_follower }), "offsets unknown");
+    }
+
+    #[test]
+    fn the_state_of_a_topic_names_its_worst_partition() {
+        let of = |partition, leader, failed: &[u64]| Partition {
+            partition,
+            leader,
+            replicas: vec![1],
+            seen_by: leader,
+            failed: failed.to_vec(),
+            ..Partition::default()
+        };
+        let state = |partitions: &[Partition]| {
+            topic_state(&Topic { partitions: partitions.to_vec(), ..Topic::default() }, &[server(1, true)])
+        };
+        let good = of(0, Some(1), &[]);
+        let damaged = of(1, Some(1), &[1]);
+        let leaderless = of(2, None, &[]);
+        assert_eq!(state(std::slice::from_ref(&good)), "ok");
+        assert_eq!(state(&[good.clone(), damaged.clone()]), "failed on node-1: partition 1");
+        assert_eq!(state(&[good, damaged, leaderless]), "no leader, offsets unknown: partition 2 and 1 more");
+    }
+
+    #[test]
+    fn topic_with_unknown_offsets_is_not_empty() {
+        let of = |high_watermark| Partition { high_watermark, ..Partition::default() };
+        let described = |partitions: &[Partition]| {
+            describe_records(&Topic { partitions: partitions.to_vec(), ..Topic::default() })
+        };
+        assert_eq!(described(&[of(Some(1000)), of(Some(0))]), "1,000 records");
+        assert_eq!(described(&[of(Some(1)), of(None)]), "at least 1 record; 1 partition did not answer");
+        let unknown = "an unknown number of records; 1 partition did not answer";
+        assert_eq!(described(&[of(Some(0)), of(None)]), unknown);
+        let in_table = |partitions: &[Partition]| {
+            records_cell(&Topic { partitions: partitions.to_vec(), ..Topic::default() })
+        };
+        assert_eq!(in_table(&[of(Some(1000)), of(Some(0))]).as_deref(), Some("1,000"));
+        assert_eq!(in_table(&[of(Some(1)), of(None)]).as_deref(), Some("at least 1"));
+        assert_eq!(in_table(&[of(Some(0)), of(None)]), None);
+    }
+}

@@ -1,0 +1,5 @@
+//! Tests of the exported data.
+
+mod files;
+mod otlp;
+mod text;

@@ -1,0 +1,23 @@
+//! Checks the guarantees of a log from the outside: from the requests and responses of clients, and the final
+//! log.
+//!
+//! A history contains the operations of all clients of one partition, as [`Event`]s. [`check`] compares it with the log
+//! that is read at the end, and returns every [`Violation`].
+//!
+//! The check of linearizability is exact. It sorts the operations by their position in the log: append 0, reads
+//! that saw one record, append 1, reads that saw two, and so on. An operation must not end before one at an earlier
+//! position has started.
+//!
+//! [`check_group`] does the same for a consumer group: from what its members read and committed.
+//!
+//! This module must not depend on the system under test. Start reading at [`check`].
+
+mod group;
+mod history;
+mod log;
+mod violation;
+
+pub use group::{Commit, GroupViolation, Ownership, check_group};
+pub use history::{Event, Outcome, Request};
+pub use log::check;
+pub use violation::Violation;

@@ -1,0 +1,4 @@
+//! Tests that the checker finds every injected anomaly, and reports no others.
+
+mod anomalies;
+mod generated;
