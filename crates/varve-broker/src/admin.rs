@@ -60,7 +60,7 @@ impl Broker {
             let trimmed = match router.leader().await? {
                 Route::Local(replica) => self.trim_local(router.target(), &replica, before).await,
                 Route::Remote(node) => {
-                    let partition = target.id().unwrap_or_default();
+                    let partition = target.id();
                     self.forwarder.change(node, &PeerRequest::Trim { partition, before }).await
                 }
             };
@@ -109,7 +109,7 @@ impl Broker {
             return Err(node_not_found(to));
         }
         let (partition, leader) = match target {
-            Some(target) => (target.id().unwrap_or_default(), self.leader_of(ctx, target).await?),
+            Some(target) => (target.id(), self.leader_of(ctx, target).await?),
             None => (PartitionId::CONTROLLER, self.leader_of_controller(ctx)?),
         };
         let led = if leader == self.view.this() {
@@ -156,7 +156,7 @@ impl Broker {
         if let Some(to) = to.filter(|to| self.view.state().node(*to).is_none()) {
             return Err(node_not_found(to));
         }
-        let partition = target.id().unwrap_or_default();
+        let partition = target.id();
         let to = match to {
             Some(to) => to,
             None => match self.newest_replica(partition).await? {
@@ -444,7 +444,7 @@ impl Broker {
     /// The leader of a partition and its term, as this node knows them; `None` while there is no leader.
     #[must_use]
     pub fn leader_and_term(&self, target: &TopicPartition) -> Option<(NodeId, Term)> {
-        self.known_leader(target.id()?, target.replica())
+        self.known_leader(target.id(), target.replica())
     }
 
     /// The leaders of the controller and of all partitions that have a replica on this node. Does not depend on gossip:

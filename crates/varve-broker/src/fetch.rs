@@ -385,7 +385,7 @@ impl Broker {
             match router.replica_to_read().await? {
                 Route::Local(replica) => return tail(router.target(), &replica, consistency).await,
                 Route::Remote(node) => {
-                    let partition = target.id().unwrap_or_default();
+                    let partition = target.id();
                     let request = PeerRequest::Tail { partition, consistency };
                     match self.forwarder.read(node, &request, FRESHNESS_TIMEOUT).await {
                         Ok((tail, _)) => return Ok(tail),
@@ -424,7 +424,7 @@ impl Broker {
 
     /// The end of a partition's log on its leader; `None` if no leader answers.
     async fn leader_log_end(&self, ctx: &RequestContext, target: &TopicPartition) -> Option<LogEnd> {
-        let partition = target.id()?;
+        let partition = target.id();
         // The partition may have moved since the read began.
         let target = self.topics.local.partition(partition)?;
         // Even if the read itself may not be forwarded.
@@ -960,7 +960,7 @@ mod tests {
         let target = cluster.any().topics.known("events").unwrap().partition(0).unwrap();
         let env = Env { disk: Arc::new(FaultyDisk::new(2)), ..Env::real() };
         let storage = Storage::open(&env, Path::new("/data"), StorageConfig::default()).unwrap();
-        let id = target.id().unwrap();
+        let id = target.id();
         let settings = PartitionSettings::default();
         let replica = Partition::open_damaged(&env, &storage, id, settings).await.unwrap();
         let begun = within(begin_read(&target, &replica, &read_from(5).start)).await;

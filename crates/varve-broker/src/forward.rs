@@ -290,7 +290,7 @@ impl Forwarder {
         produce: &Produce,
     ) -> Result<ProduceAnswer, ApiError> {
         let request: PeerRequest = PeerRequest::Produce {
-            partition: target.id().unwrap_or_default(),
+            partition: target.id(),
             expected_offset: produce.expected_offset,
             acks: produce.acks,
             trace: produce.trace.map(TraceContext::to_traceparent),
@@ -417,7 +417,7 @@ impl Forwarder {
         target: &TopicPartition,
         start: &ReadStart,
     ) -> Result<(RemoteReplica, Offset), ApiError> {
-        let partition = target.id().unwrap_or_default();
+        let partition = target.id();
         let request = PeerRequest::BeginRead { partition, start: start.clone() };
         let (BeginReadAnswer { next, range }, _) =
             self.read(node, &request, FRESHNESS_TIMEOUT + READ_TIMEOUT).await?;

@@ -326,7 +326,7 @@ mod tests {
         cluster.create_topic("events", 1).await;
         let broker = cluster.any();
         let target = broker.topics.known("events").unwrap().partition(0).unwrap();
-        let partition = target.id().unwrap();
+        let partition = target.id();
         let env = Env { disk: Arc::new(FaultyDisk::new(2)), ..Env::real() };
         let storage = Storage::open(&env, Path::new("/data"), StorageConfig::default()).unwrap();
         let opened = Partition::open_damaged(&env, &storage, partition, PartitionSettings::default()).await;
@@ -358,7 +358,7 @@ mod tests {
     #[tokio::test]
     async fn replica_that_has_had_no_leader_serves_no_reads() {
         let cluster = TestCluster::start(1).await;
-        let partition = cluster.create_leaderless_topic("events").await.id().unwrap();
+        let partition = cluster.create_leaderless_topic("events").await.id();
         let fetch =
             PeerRequest::Fetch { partition, from: Offset::default(), until: None, bytes_max: 1, wait_ms: 0 };
         for request in [PeerRequest::Tail { partition, consistency: Consistency::Committed }, fetch] {

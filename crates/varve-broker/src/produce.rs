@@ -269,7 +269,7 @@ impl ProduceSession {
         target: TopicPartition,
         produce: Produce,
     ) -> Result<PendingProduce, ApiError> {
-        let pipeline = self.pipeline(target.id().unwrap_or_default());
+        let pipeline = self.pipeline(target.id());
         let (target, route) = pipeline.leader(&target).await?;
         let node = pipeline.lock_node(&route).await;
         pipeline.send(&target, route, produce).await;
@@ -558,7 +558,7 @@ mod tests {
         let refused = within(session.send(target.clone(), produce(b"value", Acks::Quorum))).await.unwrap();
         assert_eq!(within(refused.wait()).await.unwrap_err().reason, Reason::NoLeader);
         other.elected_after.store(0, Ordering::Relaxed);
-        let pipeline = session.pipeline(target.id().unwrap());
+        let pipeline = session.pipeline(target.id());
         let has_leader = async || (!pipeline.is_leaderless.load(Ordering::Relaxed)).then_some(());
         until("the stream has found the leader", has_leader).await;
     }

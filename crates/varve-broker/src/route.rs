@@ -127,7 +127,7 @@ impl<'a> Router<'a> {
             return None;
         }
         self.asked_at = Some(now);
-        let id = self.target.id()?;
+        let id = self.target.id();
         let (leader, _) = self.broker.ask_for_leaders(&[id]).await.remove(&id)?;
         self.broker.remote(leader)
     }
@@ -247,7 +247,7 @@ impl Broker {
     /// # Errors
     /// If this node has the only replica, and could not open it.
     pub(crate) fn current_leader(&self, target: &TopicPartition) -> Result<Option<Route>, ApiError> {
-        let Some(id) = target.id() else { return Ok(None) };
+        let id = target.id();
         let replica = match target.replica() {
             Replica::Open(replica) => replica,
             Replica::Elsewhere => return Ok(self.leader_by_metadata(id)),
@@ -328,7 +328,7 @@ impl Broker {
         tried: &[NodeId],
     ) -> Option<NodeId> {
         let state = self.view.state();
-        let placement = state.placement(target.id()?)?;
+        let placement = state.placement(target.id())?;
         self.reachable_replicas(target).into_iter().min_by_key(|node| {
             let tries = tried.iter().filter(|tried| *tried == node).count();
             (placement.damaged.contains(node), tries, Some(*node) != leader)
@@ -341,7 +341,7 @@ impl Broker {
         let alive = self.view.alive();
         let is_reachable =
             |node: &NodeId| *node != self.view.this() && alive.contains(node) && self.remote(*node).is_some();
-        let placement = target.id().and_then(|id| state.placement(id));
+        let placement = state.placement(target.id());
         placement.into_iter().flat_map(|placement| placement.hosting()).filter(is_reachable).collect()
     }
 
@@ -350,7 +350,7 @@ impl Broker {
     pub fn has_other_replicas(&self, target: &TopicPartition) -> bool {
         let state = self.view.state();
         let this = self.view.this();
-        let placement = target.id().and_then(|id| state.placement(id));
+        let placement = state.placement(target.id());
         placement.is_some_and(|placement| placement.hosting().any(|node| node != this))
     }
 
@@ -407,7 +407,7 @@ mod tests {
         // A node that leads a partition, and has not begun to copy it to this one.
         change(register("node-2")).await;
         change(create_topic("events", 1, 1, vec![leader])).await;
-        let partition = broker.topics.known("events").unwrap().partition(0).unwrap().id().unwrap();
+        let partition = broker.topics.known("events").unwrap().partition(0).unwrap().id();
         let leading = vec![LedPartition { partition, term, settled: Some(0), stalled: None }];
         change(Command::Report { node: leader, leading, damaged: Vec::new() }).await;
         let replicas = vec![leader, broker.view.this()];
@@ -433,7 +433,7 @@ mod tests {
         let change = async |command| within(broker.topics.change_metadata(command)).await.unwrap();
         change(create_topic("events", 1, 3, vec![damaged, second, third])).await;
         let target = broker.topics.known("events").unwrap().partition(0).unwrap();
-        let partition = target.id().unwrap();
+        let partition = target.id();
         let leading = vec![LedPartition { partition, term: Term::new(5), settled: None, stalled: None }];
         change(Command::Report { node: damaged, leading, damaged: vec![partition] }).await;
 
@@ -454,10 +454,10 @@ mod tests {
     /// A partition like `target`, whose replica on this node could not be opened.
     fn unopened(target: &TopicPartition) -> TopicPartition {
         let topic = &target.topic;
-        let id = target.id().unwrap();
+        let id = target.id();
         let failed = Replica::Failed(Arc::new(OpenReplicaError::FilesMissing { id }));
         let topic = topic.altered(topic.definition.clone(), topic.settings, vec![failed]);
-        TopicPartition { topic: Arc::new(topic), partition: target.partition }
+        Arc::new(topic).partition(target.partition).unwrap()
     }
 
     #[tokio::test]

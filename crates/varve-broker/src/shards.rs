@@ -154,7 +154,7 @@ impl<T: ShardService> Coordinator<T> {
         if let Replica::Open(replica) = shard.replica() {
             check_participation(broker, shard, replica)?;
         }
-        let id = shard.id().unwrap_or_default();
+        let id = shard.id();
         self.shards().get(&id).map(|running| Arc::clone(&running.shard)).ok_or_else(|| {
             let message = format!("this server has no replica of the {}'s shard", T::State::KEY_NOUN);
             ApiError::new(Reason::NoLeader, message)
@@ -213,9 +213,9 @@ impl<T: ShardService> Coordinator<T> {
 }
 
 /// The shard that a key belongs to. The number of partitions of an internal topic never changes.
-pub(crate) fn shard_of(topic: Arc<Topic>, key: &str) -> TopicPartition {
+pub(crate) fn shard_of(topic: &Arc<Topic>, key: &str) -> TopicPartition {
     let partition = topic.choose_partition(Some(key.as_bytes()));
-    TopicPartition { topic, partition }
+    topic.partition(partition).expect("a key belongs to a partition of its topic")
 }
 
 /// Serves a shard whenever this node leads it. Returns when the replica stops.

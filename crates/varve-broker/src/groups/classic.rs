@@ -273,7 +273,7 @@ impl Broker {
         if !ctx.is_allowed(Action::Describe, Object::Group(group)).await {
             ctx.authorize_object(Action::Consume, Object::Group(group)).await?;
         }
-        let shard = shard_of(self.topics.get_or_create_groups_topic().await?, &group_name(group)?);
+        let shard = shard_of(&self.topics.get_or_create_groups_topic().await?, &group_name(group)?);
         self.groups.leader(self, ctx, &shard).await
     }
 

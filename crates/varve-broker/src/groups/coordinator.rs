@@ -100,7 +100,7 @@ impl Broker {
     /// As [`Coordinator::local`](crate::shards::Coordinator::local).
     pub(super) fn local_shard(&self, group: &str) -> Result<Arc<Shard>, ApiError> {
         let topic = self.topics.known(GROUPS_TOPIC).ok_or_else(no_leader)?;
-        self.groups.local(self, &shard_of(topic, group))
+        self.groups.local(self, &shard_of(&topic, group))
     }
 
     /// Serves a request for a group whose shard this node leads.
@@ -186,7 +186,7 @@ impl Broker {
             };
             match found.and_then(|topic| topic.partition(partition)) {
                 Ok(target) => {
-                    let id = target.id().unwrap_or_default();
+                    let id = target.id();
                     known.push(NewOffset { partition: id, offset, leader_epoch, metadata: metadata.into() });
                     names.insert(id, (topic, partition));
                 }
@@ -218,7 +218,7 @@ impl Broker {
         ctx.authorize_object(Action::Delete, Object::Group(group)).await?;
         let mut topics = BTreeMap::<Arc<str>, Vec<PartitionId>>::new();
         for target in self.topic_partitions(self.partition_ids(partitions).await?).await? {
-            topics.entry(target.topic.name.as_str().into()).or_default().extend(target.id());
+            topics.entry(target.topic.name.as_str().into()).or_default().push(target.id());
         }
         self.ask_existing(ctx, group, GroupRequest::DeleteOffsets { topics }).await.map(drop)
     }
@@ -263,7 +263,7 @@ impl Broker {
         };
         let mut found = Vec::new();
         for target in self.topic_partitions(offsets.keys().copied().collect()).await? {
-            if let Some(offset) = target.id().and_then(|id| offsets.remove(&id))
+            if let Some(offset) = offsets.remove(&target.id())
                 && (!partitions.is_empty() || ctx.may_see(Object::Topic(target.topic.name.as_str())).await)
             {
                 found.push((target, offset));
@@ -294,7 +294,7 @@ impl Broker {
         request: GroupRequest,
     ) -> Result<GroupAnswer, ApiError> {
         let topic = self.topics.get_or_create_groups_topic().await?;
-        self.ask_shard(ctx, shard_of(topic, group), group, request).await
+        self.ask_shard(ctx, shard_of(&topic, group), group, request).await
     }
 
     /// As [`Broker::ask_coordinator`], but returns `None` if the cluster has no shards yet, and therefore no groups.
@@ -309,7 +309,7 @@ impl Broker {
             Err(error) if error.reason == Reason::TopicNotFound => return Ok(None),
             Err(error) => return Err(error),
         };
-        self.ask_shard(ctx, shard_of(topic, group), group, request).await.map(Some)
+        self.ask_shard(ctx, shard_of(&topic, group), group, request).await.map(Some)
     }
 
     /// Sends a request to the leader of a shard.
@@ -320,7 +320,7 @@ impl Broker {
         group: &Arc<str>,
         request: GroupRequest,
     ) -> Result<GroupAnswer, ApiError> {
-        let shard = target.id().unwrap_or_default();
+        let shard = target.id();
         let request = &request;
         let serve = |local: Arc<Shard>| async move { local.serve(group, request.clone()).await };
         let forward = |node| self.forward_to_shard(node, shard, group, request.clone());
@@ -348,7 +348,7 @@ impl Broker {
         let find = |named: &NamedPartition| {
             let topic = self.topics.known(named.topic.as_str())?;
             let is_same = named.topic_id.is_empty() || named.topic_id.parse().ok() == Some(topic.id);
-            topic.partition(named.partition).ok().filter(|_| is_same)?.id()
+            is_same.then_some(topic.partition(named.partition).ok()?.id())
         };
         self.find_all(partitions, find).await
     }

@@ -132,7 +132,7 @@ impl Broker {
             classic.map(|(id, member)| self.describe_classic_member(generation, id, member)).collect();
         let mut owners = BTreeMap::<PartitionId, Arc<str>>::new();
         for member in &classic {
-            let owned = member.partitions.iter().filter_map(TopicPartition::id);
+            let owned = member.partitions.iter().map(TopicPartition::id);
             owners.extend(owned.map(|id| (id, Arc::clone(&member.id))));
         }
         let assigned =
@@ -143,7 +143,7 @@ impl Broker {
         let mut targets = self.topic_partitions(ids.into_iter().collect()).await?;
         add_other_partitions(&mut targets, &group);
         let found: BTreeMap<PartitionId, &TopicPartition> =
-            targets.iter().filter_map(|target| Some((target.id()?, target))).collect();
+            targets.iter().map(|target| (target.id(), target)).collect();
         let mut members: Vec<GroupMember> =
             group.members().iter().map(|(id, member)| describe_member(id, member, &found)).collect();
         members.extend(classic);
@@ -154,18 +154,18 @@ impl Broker {
         members.iter_mut().for_each(|member| member.hide_topics(&visible));
         let read = group.read_topics();
         let position = |target: TopicPartition| {
-            let id = target.id()?;
+            let id = target.id();
             let committed = group.offsets().get(&id);
             let start = (!read.contains(target.topic.name.as_str())).then(Offset::default);
-            Some(CommittedPosition {
+            CommittedPosition {
                 owner: owners.get(&id).or_else(|| group.members().owner(id)).cloned(),
                 committed: committed.map(|committed| committed.offset),
                 committed_at: committed.map(|committed| committed.committed_at),
                 lag_from: committed.map(|committed| committed.offset).or(start),
                 target,
-            })
+            }
         };
-        let positions = targets.into_iter().filter_map(position).collect();
+        let positions = targets.into_iter().map(position).collect();
         Ok(Some(GroupDescription {
             state: GroupState::new(&group, classic_state),
             assignor: group.members().assignor(),
@@ -210,10 +210,8 @@ impl Broker {
     pub async fn list_groups(&self, ctx: &RequestContext) -> Result<Vec<GroupSummary>, ApiError> {
         let Some(topic) = self.topics.known(GROUPS_TOPIC) else { return Ok(Vec::new()) };
         let no_group: Arc<str> = Arc::from("");
-        let shards = (0..topic.partition_count()).map(|partition| {
-            let target = TopicPartition { topic: Arc::clone(&topic), partition };
-            self.ask_shard(ctx, target, &no_group, GroupRequest::List)
-        });
+        let shards =
+            topic.partitions().map(|shard| self.ask_shard(ctx, shard, &no_group, GroupRequest::List));
         let mut groups = Vec::new();
         for answer in join_all(shards).await {
             let GroupAnswer::Groups(shard) = answer? else { return Err(unexpected_answer()) };
@@ -234,10 +232,7 @@ impl Broker {
     /// `NO_LEADER`; `DATA_LOSS`.
     pub async fn coordinated_groups(&self, ctx: &RequestContext) -> Result<Vec<CoordinatedGroup>, ApiError> {
         let Some(topic) = self.topics.known(GROUPS_TOPIC) else { return Ok(Vec::new()) };
-        let shards = (0..topic.partition_count()).map(|partition| {
-            let shard = TopicPartition { topic: Arc::clone(&topic), partition };
-            self.led_groups(ctx, shard)
-        });
+        let shards = topic.partitions().map(|shard| self.led_groups(ctx, shard));
         let mut found = Vec::new();
         for groups in join_all(shards).await {
             for (name, group, classic_state) in groups? {
@@ -268,8 +263,7 @@ impl Broker {
 
 /// Completes sorted partitions with all others of the topics for which a group has committed an offset.
 fn add_other_partitions(targets: &mut Vec<TopicPartition>, group: &Group) {
-    let has_offset =
-        |target: &TopicPartition| target.id().is_some_and(|id| group.offsets().contains_key(&id));
+    let has_offset = |target: &TopicPartition| group.offsets().contains_key(&target.id());
     let mut complete = Vec::new();
     for of_topic in targets.chunk_by(|a, b| a.topic.id == b.topic.id) {
         match of_topic.last() {

@@ -105,7 +105,7 @@ impl Broker {
                 Ok(Some(Route::Remote(node))) => node,
                 Ok(None) | Err(_) => continue,
             };
-            by_leader.entry(leader).or_default().push((at, target.id().unwrap_or_default(), *committed));
+            by_leader.entry(leader).or_default().push((at, target.id(), *committed));
         }
         let requests = stream::iter(by_leader).map(|(leader, partitions)| async move {
             let wanted = partitions.iter().map(|(_, id, committed)| (*id, *committed)).collect();
@@ -201,7 +201,7 @@ mod tests {
         let broker = cluster.any();
         let target = produce_uncached(&cluster).await;
         let count = 2 * READS_AT_ONCE;
-        let wanted = vec![(target.id().unwrap(), Some(Offset::default())); count];
+        let wanted = vec![(target.id(), Some(Offset::default())); count];
         let topic = broker.topics.known("events").unwrap();
         let blocked = cluster.disks[&broker.view.this()].block(OpKind::Read);
         let handles = Arc::strong_count(&topic);

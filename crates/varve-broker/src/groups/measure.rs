@@ -145,13 +145,11 @@ impl Broker {
         let ids: BTreeSet<PartitionId> = ids.collect();
         let committed = ids.into_iter().filter_map(|id| self.topics.local.partition(id));
         let topics: BTreeMap<TopicId, _> = committed.map(|target| (target.topic.id, target.topic)).collect();
-        let targets = topics.values().flat_map(|topic| topic.partitions());
-        let targets = targets.filter_map(|target| Some((target.id()?, target)));
-        let targets: Vec<(PartitionId, TopicPartition)> = targets.collect();
-        let wanted = targets.iter().map(|(_, target)| (target.clone(), None)).collect();
+        let targets: Vec<TopicPartition> = topics.values().flat_map(|topic| topic.partitions()).collect();
+        let wanted = targets.iter().map(|target| (target.clone(), None)).collect();
         let ends = self.leader_positions(wanted).await;
         let found = targets.into_iter().zip(ends);
-        found.filter_map(|((id, target), ends)| Some((id, (target, ends?)))).collect()
+        found.filter_map(|(target, ends)| Some((target.id(), (target, ends?)))).collect()
     }
 
     /// Reads the append times that are missing, and removes those that are no longer needed.

@@ -228,7 +228,7 @@ async fn classic_members_share_partitions_until_one_leaves() {
 
 /// Commits an offset of partition 0 for a group, so long ago that the group has expired.
 async fn commit_long_ago(broker: &Broker, shard: &Shard, group: &str, topic: &str) -> Result<(), ApiError> {
-    let partition = broker.topics.known(topic).unwrap().partition(0).unwrap().id().unwrap();
+    let partition = broker.topics.known(topic).unwrap().partition(0).unwrap().id();
     let offsets =
         vec![NewOffset { partition, offset: Offset::new(7), leader_epoch: -1, metadata: "".into() }];
     let commit =
@@ -268,7 +268,8 @@ async fn new_coordinator_keeps_expired_groups_until_their_members_can_return() {
     cluster.move_group(GROUP).await;
     let ctx = anyone();
     let wait = Duration::from_secs(30);
-    let shard_of = |group: &str| shard_of(cluster.any().topics.known(GROUPS_TOPIC).unwrap(), group).partition;
+    let shard_of =
+        |group: &str| shard_of(&cluster.any().topics.known(GROUPS_TOPIC).unwrap(), group).partition;
     let names = (0..).map(|number| format!("group-{number}"));
     // The coordinator assigns the partitions of the two groups one after the other. A cleanup that is due takes place
     // in between.
@@ -642,7 +643,7 @@ async fn silent_members_are_removed_after_another_group_was_deleted() {
     }
     within(broker.leave_group(&ctx, GROUP, "second", LeaveOptions::default())).await.unwrap();
     within(broker.delete_group(&ctx, GROUP)).await.unwrap();
-    let shard_of = |group: &str| shard_of(broker.topics.known(GROUPS_TOPIC).unwrap(), group).partition;
+    let shard_of = |group: &str| shard_of(&broker.topics.known(GROUPS_TOPIC).unwrap(), group).partition;
     let names = (0..).map(|number| format!("group-{number}"));
     // Many, because the order in which they are removed is random.
     for group in names.filter(|name| shard_of(name) == shard_of(GROUP)).take(20) {
@@ -783,7 +784,7 @@ async fn a_subject_has_a_share_of_a_shard_and_health_reports_a_full_one() {
         metadata: "x".repeat(OFFSET_METADATA_BYTES_MAX),
         ..offset(0).remove(0)
     };
-    let shard_of = |group: &str| shard_of(broker.topics.known(GROUPS_TOPIC).unwrap(), group).partition;
+    let shard_of = |group: &str| shard_of(&broker.topics.known(GROUPS_TOPIC).unwrap(), group).partition;
     let mut names = (0..).map(|number| format!("g{number}")).filter(|name| shard_of(name) == shard_of(GROUP));
     let mut commit = async |ctx: &RequestContext| {
         let offsets = (0..PARTITIONS).map(large).collect();

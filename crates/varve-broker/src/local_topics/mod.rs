@@ -77,16 +77,16 @@ impl LocalTopics {
     pub(crate) fn partition(&self, id: PartitionId) -> Option<TopicPartition> {
         let state = self.view.state();
         let (name, partition) = state.partition_name(id)?;
-        let found = TopicPartition { topic: self.known(name)?, partition };
-        (found.id() == Some(id)).then_some(found)
+        let found = self.known(name)?.partition(partition).ok()?;
+        (found.id() == id).then_some(found)
     }
 
     /// Every replica on this node that is open.
     pub(crate) fn open_replicas(&self) -> Vec<(TopicPartition, Partition)> {
         let mut open = Vec::new();
-        for topic in self.all().values() {
-            for (partition, replica) in topic.open_replicas() {
-                open.push((TopicPartition { topic: Arc::clone(topic), partition }, replica.clone()));
+        for target in self.all().values().flat_map(Topic::partitions) {
+            if let Replica::Open(replica) = target.replica() {
+                open.push((target.clone(), replica.clone()));
             }
         }
         open

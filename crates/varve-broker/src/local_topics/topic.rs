@@ -52,6 +52,7 @@ pub struct TopicPartition {
     pub topic: Arc<Topic>,
     /// The partition's number in the topic, from 0 on.
     pub partition: u32,
+    id: PartitionId,
 }
 
 impl Replica {
@@ -118,8 +119,8 @@ impl Topic {
     /// # Errors
     /// `PARTITION_NOT_FOUND`.
     pub fn partition(self: &Arc<Self>, partition: u32) -> Result<TopicPartition, ApiError> {
-        if partition < self.partition_count() {
-            return Ok(TopicPartition { topic: Arc::clone(self), partition });
+        if let Some(&id) = self.definition.partitions.get(partition as usize) {
+            return Ok(TopicPartition { topic: Arc::clone(self), partition, id });
         }
         let name = &self.name;
         let count = self.partition_count();
@@ -150,7 +151,7 @@ impl Topic {
 
     /// All its partitions.
     pub(crate) fn partitions(self: &Arc<Self>) -> impl Iterator<Item = TopicPartition> {
-        (0..self.partition_count()).map(|partition| TopicPartition { topic: Arc::clone(self), partition })
+        self.replicas().map(|(partition, id, _)| TopicPartition { topic: Arc::clone(self), partition, id })
     }
 
     /// Every partition with its number, its id, and this node's replica.
@@ -206,9 +207,10 @@ impl Topic {
 }
 
 impl TopicPartition {
-    /// The partition's id in the cluster. Never `None` for a partition from [`Topic::partition`].
-    pub(crate) fn id(&self) -> Option<PartitionId> {
-        self.topic.definition.partitions.get(self.partition as usize).copied()
+    /// The partition's id in the cluster.
+    #[must_use]
+    pub fn id(&self) -> PartitionId {
+        self.id
     }
 
     /// This node's replica.

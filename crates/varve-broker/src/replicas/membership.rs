@@ -554,7 +554,7 @@ mod tests {
                     let followers = replica.followers().ok()?;
                     let answer = followers.values().filter(|state| state.silent_for.is_some()).count() == 2;
                     let followers: Vec<NodeId> = followers.into_keys().collect();
-                    answer.then(|| (Arc::clone(broker), target.id().unwrap(), replica, followers))
+                    answer.then(|| (Arc::clone(broker), target.id(), replica, followers))
                 })
             };
             let (broker, id, replica, followers) =
@@ -596,7 +596,7 @@ mod tests {
         let find_replica = async || {
             let target = cluster.any().topics.known("events")?.partition(0).ok()?;
             let Replica::Open(replica) = target.replica().clone() else { return None };
-            Some((target.id()?, replica))
+            Some((target.id(), replica))
         };
         until("the replica is open", find_replica).await
     }
@@ -628,7 +628,7 @@ mod tests {
         let find_leader = async || {
             let target = topics.known("events")?.partition(0).ok()?;
             let Replica::Open(replica) = target.replica().clone() else { return None };
-            (replica.progress().leader == Some(first)).then(|| (target.id().unwrap(), replica))
+            (replica.progress().leader == Some(first)).then(|| (target.id(), replica))
         };
         let (partition, replica) = until("the replica leads", find_leader).await;
         let place = Command::PlaceReplicas { partition, replicas: vec![second], generation: 0 };

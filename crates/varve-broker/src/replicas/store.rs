@@ -507,7 +507,7 @@ mod tests {
         cluster.create_topic("events", 1).await;
         let broker = cluster.any();
         let store = cluster.replica_store();
-        let id = broker.topics.known("events").unwrap().partition(0).unwrap().id().unwrap();
+        let id = broker.topics.known("events").unwrap().partition(0).unwrap().id();
         within(broker.topics.delete(TopicName::new("events").unwrap())).await.unwrap();
         let votes = store.storage.votes();
         until("the partition is removed", async || votes.get(id).is_none().then_some(())).await;
@@ -543,7 +543,7 @@ mod tests {
         let find_replica = async || {
             let target = broker.topics.known("events")?.partition(0).ok()?;
             let is_open = matches!(target.replica(), Replica::Open(_));
-            is_open.then(|| (target.id().unwrap(), target.replica().clone()))
+            is_open.then(|| (target.id(), target.replica().clone()))
         };
         let (id, replica) = until("the replica is open", find_replica).await;
         within(store.remove(id, Some(replica), false, false)).await;
@@ -605,7 +605,7 @@ mod tests {
     async fn dispensable_replica(cluster: &TestCluster, store: &ReplicaStore) -> (PartitionId, Partition) {
         let find_replica = async || {
             let target = cluster.any().topics.known("events")?.partition(0).ok()?;
-            let (id, Replica::Open(replica)) = (target.id()?, target.replica()) else { return None };
+            let (id, Replica::Open(replica)) = (target.id(), target.replica()) else { return None };
             let can_leave = replica.is_voter() && store.can_leave_group(id, replica);
             can_leave.then(|| (id, replica.clone()))
         };

@@ -282,7 +282,7 @@ fn partitions_from_proto(topics: &[v1::TopicPartitions]) -> Result<Vec<NamedPart
 
 fn partitions_to_proto(partitions: &[TopicPartition]) -> Vec<v1::TopicPartitions> {
     let mut topics = BTreeMap::<&TopicName, v1::TopicPartitions>::new();
-    for TopicPartition { topic, partition } in partitions {
+    for TopicPartition { topic, partition, .. } in partitions {
         let found = topics.entry(&topic.name).or_insert_with(|| v1::TopicPartitions {
             topic: topic.name.to_string(),
             partitions: Vec::new(),

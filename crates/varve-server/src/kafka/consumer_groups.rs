@@ -174,7 +174,7 @@ fn owned(call: &Call, topics: Vec<ConsumerGroupTopic>) -> Option<Vec<NamedPartit
 
 fn by_topic_id(partitions: &[TopicPartition]) -> Vec<ConsumerGroupTopic> {
     let mut topics = BTreeMap::<TopicId, Vec<i32>>::new();
-    for TopicPartition { topic, partition } in partitions {
+    for TopicPartition { topic, partition, .. } in partitions {
         topics.entry(topic.id).or_default().push(int32(*partition));
     }
     let topic = |(id, partitions): (TopicId, _)| ConsumerGroupTopic { topic_id: id.into_bytes(), partitions };
@@ -241,7 +241,7 @@ fn described_group(group_id: String, group: GroupDescription) -> DescribedConsum
 
 fn described_member(member: GroupMember) -> DescribedConsumerGroupMember {
     let mut topics = BTreeMap::<TopicId, DescribedConsumerGroupTopic>::new();
-    for TopicPartition { topic, partition } in &member.partitions {
+    for TopicPartition { topic, partition, .. } in &member.partitions {
         let found = topics.entry(topic.id).or_insert_with(|| DescribedConsumerGroupTopic {
             topic_id: topic.id.into_bytes(),
             topic_name: topic.name.to_string(),

@@ -417,10 +417,9 @@ fn replica_in_rack(call: &Call, target: &TopicPartition, rack: &str, offset: Off
     if !(progress.log_start_offset..=progress.high_watermark).contains(&offset) {
         return None;
     }
-    let id = *target.topic.definition.partitions.get(target.partition as usize)?;
     let state = broker.view.state();
     let alive = broker.view.alive();
-    let placement = state.placement(id)?;
+    let placement = state.placement(target.id())?;
     // A new replica takes long to copy the records. It would refuse the client, which then asks the leader again, and
     // the leader would send it back.
     let is_current = |node: &NodeId| {

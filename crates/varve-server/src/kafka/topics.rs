@@ -203,7 +203,7 @@ async fn elect_leader(call: &Call, topic: Arc<str>, partition_id: i32) -> ElectL
 async fn try_elect_leader(call: &Call, topic: &str, partition: i32) -> Result<(), KafkaError> {
     let broker = call.broker();
     let target = broker.topics.get(topic).await?.partition(partition_number(partition))?;
-    let id = target.topic.definition.partitions[target.partition as usize];
+    let id = target.id();
     let preferred = broker.view.state().placement(id).and_then(|placement| placement.preferred_leader());
     let leader = broker.leader_and_term(&target).map(|(leader, _)| leader);
     if leader.is_some() && leader == preferred {
