@@ -12,24 +12,12 @@ use varve_groups::{
 use varve_types::{ApiError, Offset, PartitionId, Timestamp};
 
 use super::coordinator::{group_name, sort_partitions, unexpected_answer};
-use super::measure::LedGroup;
 use super::request::{GroupAnswer, GroupRequest, GroupSummary};
-use super::types::GroupState;
+use super::types::{GroupState, protocol_type};
 use crate::access::RequestContext;
 use crate::broker::Broker;
 use crate::local_topics::{Replica, TopicPartition};
 use crate::topics::GROUPS_TOPIC;
-
-/// A group that this node coordinates.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CoordinatedGroup {
-    /// Its name.
-    pub name: Arc<str>,
-    /// The kind of its members, such as `consumer` or `connect`. Empty if it never had members.
-    pub protocol_type: Arc<str>,
-    /// Its state.
-    pub state: GroupState,
-}
 
 /// A consumer group with its members and offsets.
 #[derive(Clone, Debug)]
@@ -214,15 +202,10 @@ impl Broker {
             topic.partitions().map(|shard| self.ask_shard(ctx, shard, &no_group, GroupRequest::List));
         let mut groups = Vec::new();
         for answer in join_all(shards).await {
-            let GroupAnswer::Groups(shard) = answer? else { return Err(unexpected_answer()) };
-            for group in shard {
-                if ctx.may_see(Object::Group(&group.name)).await {
-                    groups.push(group);
-                }
-            }
+            let GroupAnswer::Groups(of_shard) = answer? else { return Err(unexpected_answer()) };
+            groups.extend(of_shard);
         }
-        groups.sort();
-        Ok(groups)
+        Ok(visible_groups(ctx, groups).await)
     }
 
     /// The groups that this node coordinates and the caller may see. Kafka's clients ask every node. Fails if this node
@@ -230,19 +213,14 @@ impl Broker {
     ///
     /// # Errors
     /// `NO_LEADER`; `DATA_LOSS`.
-    pub async fn coordinated_groups(&self, ctx: &RequestContext) -> Result<Vec<CoordinatedGroup>, ApiError> {
+    pub async fn coordinated_groups(&self, ctx: &RequestContext) -> Result<Vec<GroupSummary>, ApiError> {
         let Some(topic) = self.topics.known(GROUPS_TOPIC) else { return Ok(Vec::new()) };
         let shards = topic.partitions().map(|shard| self.led_groups(ctx, shard));
-        let mut found = Vec::new();
-        for groups in join_all(shards).await {
-            for (name, group, classic_state) in groups? {
-                if ctx.may_see(Object::Group(&name)).await {
-                    let state = GroupState::new(&group, classic_state);
-                    found.push(CoordinatedGroup { name, protocol_type: protocol_type(&group), state });
-                }
-            }
+        let mut groups = Vec::new();
+        for of_shard in join_all(shards).await {
+            groups.extend(of_shard?);
         }
-        Ok(found)
+        Ok(visible_groups(ctx, groups).await)
     }
 
     /// The groups of a shard, if this node leads it. If it has another replica, waits for a leader.
@@ -250,14 +228,14 @@ impl Broker {
         &self,
         ctx: &RequestContext,
         shard: TopicPartition,
-    ) -> Result<Vec<LedGroup>, ApiError> {
+    ) -> Result<Vec<GroupSummary>, ApiError> {
         let is_elsewhere = matches!(shard.replica(), Replica::Elsewhere);
         if is_elsewhere || self.groups.leader(self, ctx, &shard).await? != self.view.this() {
             return Ok(Vec::new());
         }
         let shard = self.groups.local(self, &shard)?;
         shard.log.serving_term().await?;
-        Ok(shard.led_groups())
+        Ok(shard.summaries())
     }
 }
 
@@ -296,6 +274,18 @@ fn describe_member(
     }
 }
 
+/// The groups among these that the caller may see, by name.
+async fn visible_groups(ctx: &RequestContext, groups: Vec<GroupSummary>) -> Vec<GroupSummary> {
+    let mut visible = Vec::new();
+    for group in groups {
+        if ctx.may_see(Object::Group(&group.name)).await {
+            visible.push(group);
+        }
+    }
+    visible.sort_by(|a, b| a.name.cmp(&b.name));
+    visible
+}
+
 /// The topics among these that the caller may see.
 async fn visible_topics(ctx: &RequestContext, topics: BTreeSet<&str>) -> BTreeSet<String> {
     let mut visible = BTreeSet::new();
@@ -305,12 +295,4 @@ async fn visible_topics(ctx: &RequestContext, topics: BTreeSet<&str>) -> BTreeSe
         }
     }
     visible
-}
-
-/// The kind of a group's members.
-fn protocol_type(group: &Group) -> Arc<str> {
-    match group.members().is_empty() {
-        true => Arc::clone(&group.generation().protocol_type),
-        false => CONSUMER_PROTOCOL_TYPE.into(),
-    }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::task::yield_now;
 use tokio::time::{MissedTickBehavior, interval};
-use varve_groups::{ClassicState, CommittedOffset, Group, SHARD_BYTES_MAX};
+use varve_groups::{CommittedOffset, Group, SHARD_BYTES_MAX};
 use varve_types::{Offset, PartitionId, Timestamp, TopicId};
 
 use super::lag::{PartitionLag, Position, READS_AT_ONCE};
@@ -27,8 +27,8 @@ const REPORTED_MAX: usize = 100;
 /// thousands of offsets.
 type AppendTimes = BTreeMap<(PartitionId, Offset), Timestamp>;
 
-/// A group with its state in the classic protocol.
-pub(super) type LedGroup = (Arc<str>, Group, ClassicState);
+/// A group with its name.
+type LedGroup = (Arc<str>, Group);
 
 /// All partitions of the topics with committed offsets, each with the ends of its log.
 type CommittedPartitions = BTreeMap<PartitionId, (TopicPartition, Position)>;
@@ -85,7 +85,7 @@ impl Broker {
         }
         let mut members = BTreeMap::new();
         let mut lags = Vec::new();
-        for (name, group, _) in &groups {
+        for (name, group) in &groups {
             members.insert(name.to_string(), group.member_count());
             let read = group.read_topics();
             let mut topics = BTreeMap::<&str, GroupLag>::new();
@@ -141,7 +141,7 @@ impl Broker {
     /// The partitions of the topics for which the groups have committed offsets, without those whose leader does not
     /// answer.
     async fn committed_partitions(&self, groups: &[LedGroup]) -> CommittedPartitions {
-        let ids = groups.iter().flat_map(|(_, group, _)| group.offsets().keys().copied());
+        let ids = groups.iter().flat_map(|(_, group)| group.offsets().keys().copied());
         let ids: BTreeSet<PartitionId> = ids.collect();
         let committed = ids.into_iter().filter_map(|id| self.topics.local.partition(id));
         let topics: BTreeMap<TopicId, _> = committed.map(|target| (target.topic.id, target.topic)).collect();
@@ -163,7 +163,7 @@ impl Broker {
             let (_, ends) = partitions.get(id)?;
             Some((*id, ends.next_record(committed.offset)?))
         };
-        let offsets = groups.iter().flat_map(|(_, group, _)| group.offsets());
+        let offsets = groups.iter().flat_map(|(_, group)| group.offsets());
         let mut records: BTreeSet<(PartitionId, Offset)> = offsets.filter_map(next_record).collect();
         // For the backlogs.
         let first_record = |(id, (_, ends)): (&PartitionId, &(TopicPartition, Position))| {

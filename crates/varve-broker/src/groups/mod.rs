@@ -21,7 +21,7 @@ mod state;
 mod tests;
 mod types;
 
-pub use describe::{CommittedPosition, CoordinatedGroup, GroupDescription, GroupMember};
+pub use describe::{CommittedPosition, GroupDescription, GroupMember};
 pub use lag::PartitionLag;
 pub use metrics::{GroupLag, GroupMetrics, ShardUsage};
 pub use request::{GroupSummary, LeaveOptions};

@@ -7,6 +7,8 @@ use serde::{Deserialize, Serialize};
 use varve_groups::{ClassicState, CommittedOffset, CommittingMember, Group, Heartbeat, NewOffset};
 use varve_types::{ApiError, PartitionId};
 
+use super::types::GroupState;
+
 /// A request for one consumer group, or for all of a shard.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -66,12 +68,14 @@ pub(crate) struct MemberState {
 }
 
 /// A consumer group in a list.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupSummary {
     /// Its name.
     pub name: Arc<str>,
     /// The number of its members.
     pub members: usize,
-    /// Whether every member owns the partitions that it should.
-    pub is_settled: bool,
+    /// The kind of its members, such as `consumer` or `connect`. Empty if it never had members.
+    pub protocol_type: Arc<str>,
+    /// Its state.
+    pub state: GroupState,
 }

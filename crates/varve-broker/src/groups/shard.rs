@@ -28,7 +28,7 @@ use super::metrics::GroupMetrics;
 use super::request::{GroupAnswer, GroupRequest, GroupSummary, LeaveOptions, MemberState};
 use super::sessions::{ExpiredMember, Sessions};
 use super::state::ShardState;
-use super::types::GroupState;
+use super::types::{GroupState, protocol_type};
 use crate::cluster::{ClusterView, next_change};
 use crate::limits::GROUP_POLL_MAX;
 use crate::shards::{RETRY_PAUSE, ShardLog, ShardService};
@@ -131,14 +131,23 @@ impl Shard {
         Self { context, log, sessions: Mutex::default(), classic: Mutex::default(), changed: Notify::new() }
     }
 
-    /// The groups, each with its state in the classic protocol; none if another node leads the shard.
-    pub(super) fn led_groups(&self) -> Vec<(Arc<str>, Group, ClassicState)> {
+    /// A copy of each group; none if another node leads the shard.
+    pub(super) fn led_groups(&self) -> Vec<(Arc<str>, Group)> {
         if !self.log.is_serving() {
             return Vec::new();
         }
-        let state = self.log.state();
-        let classic_state = |name: &str| self.classic_state(name);
-        state.iter().map(|(name, group)| (Arc::clone(name), group.clone(), classic_state(name))).collect()
+        self.log.state().iter().map(|(name, group)| (Arc::clone(name), group.clone())).collect()
+    }
+
+    /// The groups for a list. Only the leader knows their states.
+    pub(super) fn summaries(&self) -> Vec<GroupSummary> {
+        let summary = |(name, group): (&Arc<str>, &Group)| GroupSummary {
+            name: Arc::clone(name),
+            members: group.member_count(),
+            protocol_type: protocol_type(group),
+            state: GroupState::new(group, self.classic_state(name)),
+        };
+        self.log.state().iter().map(summary).collect()
     }
 
     /// Gives a session to every member that has none, and schedules the assignments that are due. A command whose
@@ -377,14 +386,7 @@ impl Shard {
                 let group = stored.or_else(|| (state != ClassicState::Empty).then(Group::default));
                 Ok(GroupAnswer::Group(group.map(|group| (group, state))))
             }
-            GroupRequest::List => {
-                let summary = |(name, group): (&Arc<str>, &Group)| GroupSummary {
-                    name: Arc::clone(name),
-                    members: group.member_count(),
-                    is_settled: GroupState::new(group, self.classic_state(name)).is_settled(),
-                };
-                Ok(GroupAnswer::Groups(self.log.state().iter().map(summary).collect()))
-            }
+            GroupRequest::List => Ok(GroupAnswer::Groups(self.summaries())),
             GroupRequest::Leave { member, options } => {
                 // This continues if the member's connection breaks, because others have to get its partitions.
                 let shard = Arc::clone(self);

@@ -724,8 +724,7 @@ async fn descriptions_and_lists_leave_out_what_the_caller_may_not_see() {
     assert_eq!(denied.reason, Reason::PermissionDenied);
     let listed = within(broker.list_groups(&ctx)).await.unwrap();
     assert_eq!(listed.iter().map(|group| &*group.name).collect::<Vec<_>>(), [GROUP, "billing-2"]);
-    let mut coordinated = within(broker.coordinated_groups(&ctx)).await.unwrap();
-    coordinated.sort_by(|a, b| a.name.cmp(&b.name));
+    let coordinated = within(broker.coordinated_groups(&ctx)).await.unwrap();
     assert_eq!(coordinated.iter().map(|group| &*group.name).collect::<Vec<_>>(), [GROUP, "billing-2"]);
 }
 

@@ -1,8 +1,10 @@
 //! What front ends pass to the requests for consumer groups, and get from them.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use varve_groups::{Assignor, ClassicState, Group};
+use serde::{Deserialize, Serialize};
+use varve_groups::{Assignor, CONSUMER_PROTOCOL_TYPE, ClassicState, Group};
 use varve_types::{Offset, TopicName};
 
 use crate::local_topics::TopicPartition;
@@ -75,7 +77,8 @@ pub struct PartitionOffset {
 }
 
 /// The state of a group, and the protocol that its members use.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum GroupState {
     /// The members use Kafka's classic protocol, or there are none.
     Classic(ClassicState),
@@ -122,5 +125,13 @@ impl GroupState {
             Self::Classic(_) => "classic",
             Self::Consumer { .. } => "consumer",
         }
+    }
+}
+
+/// The kind of a group's members.
+pub(super) fn protocol_type(group: &Group) -> Arc<str> {
+    match group.members().is_empty() {
+        true => Arc::clone(&group.generation().protocol_type),
+        false => CONSUMER_PROTOCOL_TYPE.into(),
     }
 }

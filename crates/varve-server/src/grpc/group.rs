@@ -128,7 +128,7 @@ impl GroupApi {
     async fn list_groups(&self, ctx: &RequestContext) -> Result<v1::ListGroupsResponse, ApiError> {
         let groups = self.broker.list_groups(ctx).await?.into_iter().map(|group| v1::GroupSummary {
             name: group.name.to_string(),
-            state: state(group.members, group.is_settled).into(),
+            state: state(group.members, group.state.is_settled()).into(),
             members: u32::try_from(group.members).unwrap_or(u32::MAX),
         });
         Ok(v1::ListGroupsResponse { groups: groups.collect() })
