@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use varve_authz::{Action, Authorizer, Basis, Decision, Object, SUBJECT_BYTES_MAX, StreamPermission};
+use varve_controller::ProducerOwner;
 use varve_env::telemetry::{BoundCounter, Counter, KeyValue, Telemetry, TraceContext, catalogue};
 use varve_net::host_of;
 use varve_types::{ApiError, Reason, TopicName, meta};
@@ -91,15 +92,6 @@ impl AccessControl {
 
 fn decision_labels(decision: &'static str, action: Action) -> [KeyValue; 2] {
     [KeyValue::new("decision", decision), KeyValue::new("action", action.as_str())]
-}
-
-/// The subject that will own a named producer.
-#[derive(Clone, Debug)]
-pub struct ProducerOwner {
-    /// Its name.
-    pub subject: Arc<str>,
-    /// Whether it may replace another owner.
-    pub take_over: bool,
 }
 
 impl RequestContext {

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    FeatureLevel, Node, ProducerIdentity, ScramMechanism, Secret, SettingsChange, TopicSettings, User,
+    FeatureLevel, Node, ProducerIdentity, ProducerOwner, ScramMechanism, Secret, SettingsChange,
+    TopicSettings, User,
 };
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
@@ -63,22 +64,14 @@ pub enum Command {
         /// Its name.
         topic: String,
     },
-    /// Starts a new epoch of a named producer, which fences the previous one. For clients without a subject,
-    /// for example without TLS: a new name gets no owner, and an existing name keeps its owner.
+    /// Starts a new epoch of a named producer, which fences the previous one.
     InitProducer {
         /// Its name.
         name: String,
-    },
-    /// Starts a new epoch of a named producer for a subject. A name that is new or has no owner then belongs
-    /// to this subject. A name of another subject is rejected.
-    ClaimProducer {
-        /// Its name.
-        name: String,
-        /// The subject.
-        subject: String,
-        /// Whether to take the name over from another subject.
-        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-        take_over: bool,
+        /// The subject that will own the name. `None` for clients without a subject, for example without TLS: a new
+        /// name then gets no owner, and an existing name keeps its owner.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        owner: Option<ProducerOwner>,
     },
     /// Allocates a block of producer ids.
     AllocateProducerIds {
@@ -318,7 +311,6 @@ impl Command {
             | Self::AlterTopic { .. }
             | Self::DeleteTopic { .. }
             | Self::InitProducer { .. }
-            | Self::ClaimProducer { .. }
             | Self::AllocateProducerIds { .. }
             | Self::SetUser { .. }
             | Self::SetVerifiers { .. }
@@ -347,8 +339,7 @@ mod tests {
     fn the_encoding_of_commands_is_stable() {
         let all: &[&[u8]] = &[
             br#"{"command":"init_producer","name":"billing"}"#,
-            br#"{"command":"claim_producer","name":"billing","subject":"alice"}"#,
-            br#"{"command":"claim_producer","name":"billing","subject":"alice","take_over":true}"#,
+            br#"{"command":"init_producer","name":"billing","owner":{"subject":"alice","take_over":true}}"#,
             br#"{"command":"allocate_producer_ids","count":1000}"#,
             br#"{"command":"set_user","name":"alice","user":{"scram_sha_256":"a","scram_sha_512":"b","password_set_ms":5},"decoy_secret":"c"}"#,
             br#"{"command":"set_user","name":"alice","user":{"scram_sha_256":"a","scram_sha_512":"b","password_set_ms":5},"replace":true,"decoy_secret":"c"}"#,

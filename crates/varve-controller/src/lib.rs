@@ -44,7 +44,7 @@ pub use metadata::Metadata;
 pub use nodes::{Node, NodeState};
 pub use placements::Placement;
 pub use plan::plan;
-pub use producers::ProducerIdentity;
+pub use producers::{ProducerIdentity, ProducerOwner};
 pub use settings::{CleanupPolicy, SettingsChange, TopicSettings};
 pub use topic::{Topic, TopicKind};
 pub use users::{ScramMechanism, Secret, User};

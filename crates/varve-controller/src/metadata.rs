@@ -283,12 +283,8 @@ impl Metadata {
                 self.alter_topic(topic, *partitions, *replication_factor, settings, alive)
             }
             Command::DeleteTopic { topic } => self.delete_topic(topic),
-            Command::InitProducer { name } => {
-                let identity = Arc::make_mut(&mut self.producers).init(name)?;
-                self.changed(Response::Producer(identity))
-            }
-            Command::ClaimProducer { name, subject, take_over } => {
-                let identity = Arc::make_mut(&mut self.producers).claim(name, subject, *take_over)?;
+            Command::InitProducer { name, owner } => {
+                let identity = Arc::make_mut(&mut self.producers).init(name, owner.as_ref())?;
                 self.changed(Response::Producer(identity))
             }
             Command::AllocateProducerIds { count } => {
@@ -441,7 +437,7 @@ mod tests {
             alter_both("a", Some(3), Some(0)),
             alter_both("a", Some(3), Some(8)),
             Command::DeleteTopic { topic: "none".to_owned() },
-            Command::InitProducer { name: String::new() },
+            Command::InitProducer { name: String::new(), owner: None },
         ];
         for command in refused {
             assert!(metadata.apply(&command).is_err(), "{command:?}");

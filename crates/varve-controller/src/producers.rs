@@ -20,6 +20,15 @@ pub struct ProducerIdentity {
     pub epoch: ProducerEpoch,
 }
 
+/// The subject that will own a named producer.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ProducerOwner {
+    /// Its name.
+    pub subject: Arc<str>,
+    /// Whether it may replace another owner. Otherwise a name of another subject is rejected.
+    pub take_over: bool,
+}
+
 /// Allocated producer ids, and named producers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "StoredProducers", into = "StoredProducers")]
@@ -120,29 +129,24 @@ impl Producers {
     }
 
     /// Starts a new epoch of a named producer. If all epochs are used, it gets a new id.
-    pub(crate) fn init(&mut self, name: &str) -> Result<ProducerIdentity, MetadataError> {
-        check_name(name)?;
-        let owner = self.named.get(name).and_then(|named| named.owner.clone());
-        self.renew(name, owner.as_deref())
-    }
-
-    /// Like [`Producers::init`], for a subject that becomes the owner of the name.
-    pub(crate) fn claim(
+    pub(crate) fn init(
         &mut self,
         name: &str,
-        subject: &str,
-        take_over: bool,
+        new_owner: Option<&ProducerOwner>,
     ) -> Result<ProducerIdentity, MetadataError> {
         check_name(name)?;
         let known = self.named.get(name);
-        let owner = known.and_then(|named| named.owner.as_deref());
-        if !take_over && owner.is_some_and(|owner| owner != subject) {
+        let owner = known.and_then(|named| named.owner.clone());
+        let Some(ProducerOwner { subject, take_over }) = new_owner else {
+            return self.renew(name, owner.as_deref());
+        };
+        if !take_over && owner.is_some_and(|owner| owner != *subject) {
             return Err(MetadataError::ProducerOwned { name: name.to_owned() });
         }
         let names = self.owners.get(subject).copied().unwrap_or_default();
         // The limit applies only to new names: the users of an existing name can always claim it.
         if known.is_none() && names >= NAMED_PRODUCERS_OF_SUBJECT_MAX {
-            return Err(MetadataError::TooManyProducersOfSubject { subject: subject.to_owned() });
+            return Err(MetadataError::TooManyProducersOfSubject { subject: subject.to_string() });
         }
         self.renew(name, Some(subject))
     }
@@ -232,6 +236,10 @@ fn check_name(name: &str) -> Result<(), MetadataError> {
 mod tests {
     use super::*;
 
+    fn owner(subject: &str) -> ProducerOwner {
+        ProducerOwner { subject: subject.into(), take_over: false }
+    }
+
     fn owned(name: &str) -> MetadataError {
         MetadataError::ProducerOwned { name: name.to_owned() }
     }
@@ -239,9 +247,9 @@ mod tests {
     #[test]
     fn a_name_keeps_its_id_and_gets_a_new_epoch() {
         let mut producers = Producers::default();
-        let first = producers.init("billing").unwrap();
-        let other = producers.init("audit").unwrap();
-        let second = producers.init("billing").unwrap();
+        let first = producers.init("billing", None).unwrap();
+        let other = producers.init("audit", None).unwrap();
+        let second = producers.init("billing", None).unwrap();
         assert_eq!(second.id, first.id);
         assert_eq!(second.epoch.get(), first.epoch.get() + 1);
         assert_ne!(other.id, first.id);
@@ -250,9 +258,9 @@ mod tests {
     #[test]
     fn used_up_epochs_get_a_new_id() {
         let mut producers = Producers::default();
-        let first = producers.init("old").unwrap();
+        let first = producers.init("old", None).unwrap();
         producers.put("old", ProducerIdentity { epoch: ProducerEpoch::new(i16::MAX), ..first }, None);
-        let fresh = producers.init("old").unwrap();
+        let fresh = producers.init("old", None).unwrap();
         assert_eq!((fresh.id.get(), fresh.epoch), (first.id.get() + 1, first.epoch));
         assert_eq!((producers.epoch(first.id), producers.epoch(fresh.id)), (None, Some(fresh.epoch)));
     }
@@ -260,12 +268,13 @@ mod tests {
     #[test]
     fn epochs_that_lost_commands_may_have_started_are_not_used_again() {
         let mut producers = Producers::default();
-        let before = producers.init("old").unwrap();
+        let before = producers.init("old", None).unwrap();
         producers.recover();
-        let after = producers.init("old").unwrap();
+        let after = producers.init("old", None).unwrap();
         assert_eq!(after.id, before.id, "it fences the former instance");
         assert!(after.epoch.get() > before.epoch.get() + SKIPPED_EPOCHS);
-        let epochs = [producers.init("new"), producers.init("new")].map(|new| new.unwrap().epoch.get());
+        let epochs =
+            [producers.init("new", None), producers.init("new", None)].map(|new| new.unwrap().epoch.get());
         assert_eq!(epochs, [0, 1]);
     }
 
@@ -274,23 +283,23 @@ mod tests {
         let mut producers = Producers::default();
         let ids = [
             producers.allocate(1000).unwrap(),
-            producers.init("billing").unwrap().id,
+            producers.init("billing", None).unwrap().id,
             producers.allocate(1000).unwrap(),
         ];
         assert_eq!(ids.map(ProducerId::is_named), [false, true, false]);
         // The last id of each range.
         producers.next_id = ProducerId::FIRST_NAMED.get() - 1;
         assert_eq!(producers.allocate(2), Err(MetadataError::ProducerIdsExhausted));
-        assert_eq!(producers.init("audit").unwrap().id.get(), (1_i64 << 53) - 1);
-        assert_eq!(producers.init("new"), Err(MetadataError::ProducerIdsExhausted));
+        assert_eq!(producers.init("audit", None).unwrap().id.get(), (1_i64 << 53) - 1);
+        assert_eq!(producers.init("new", None), Err(MetadataError::ProducerIdsExhausted));
     }
 
     #[test]
     fn newest_epoch_is_found_by_id() {
         let mut producers = Producers::default();
         let unnamed = producers.allocate(1).unwrap();
-        producers.init("billing").unwrap();
-        let newest = producers.claim("billing", "alice", false).unwrap();
+        producers.init("billing", None).unwrap();
+        let newest = producers.init("billing", Some(&owner("alice"))).unwrap();
         let stored = serde_json::to_string(&producers).unwrap();
         for producers in [producers, serde_json::from_str(&stored).unwrap()] {
             assert_eq!((producers.epoch(newest.id), producers.epoch(unnamed)), (Some(newest.epoch), None));
@@ -300,27 +309,28 @@ mod tests {
     #[test]
     fn invalid_names_are_rejected() {
         let mut producers = Producers::default();
-        assert!(producers.init("").is_err());
-        assert!(producers.init(&"x".repeat(PRODUCER_NAME_BYTES_MAX + 1)).is_err());
-        assert!(producers.claim("", "alice", false).is_err());
-        assert!(producers.claim("a\0b", "alice", false).is_err());
-        assert!(producers.init("a\0b").is_err());
+        assert!(producers.init("", None).is_err());
+        assert!(producers.init(&"x".repeat(PRODUCER_NAME_BYTES_MAX + 1), None).is_err());
+        assert!(producers.init("", Some(&owner("alice"))).is_err());
+        assert!(producers.init("a\0b", Some(&owner("alice"))).is_err());
+        assert!(producers.init("a\0b", None).is_err());
         assert_eq!(producers, Producers::default());
     }
 
     #[test]
     fn a_name_belongs_to_the_first_that_claims_it() {
         let mut producers = Producers::default();
-        let first = producers.claim("billing", "alice", false).unwrap();
+        let first = producers.init("billing", Some(&owner("alice"))).unwrap();
         let before = producers.clone();
-        assert_eq!(producers.claim("billing", "bob", false), Err(owned("billing")));
+        assert_eq!(producers.init("billing", Some(&owner("bob"))), Err(owned("billing")));
         assert_eq!(producers, before, "a rejection changes nothing");
-        let second = producers.claim("billing", "alice", false).unwrap();
+        let second = producers.init("billing", Some(&owner("alice"))).unwrap();
         assert_eq!((second.id, second.epoch.get()), (first.id, first.epoch.get() + 1));
         // A forced claim changes the owner.
-        let third = producers.claim("billing", "root", true).unwrap();
+        let third =
+            producers.init("billing", Some(&ProducerOwner { take_over: true, ..owner("root") })).unwrap();
         assert_eq!((third.id, third.epoch.get()), (first.id, first.epoch.get() + 2));
-        assert_eq!(producers.claim("billing", "alice", false), Err(owned("billing")));
+        assert_eq!(producers.init("billing", Some(&owner("alice"))), Err(owned("billing")));
         assert_eq!(
             producers.owners.iter().map(|(owner, has)| (&**owner, *has)).collect::<Vec<_>>(),
             [("root", 1)]
@@ -330,31 +340,31 @@ mod tests {
     #[test]
     fn a_name_without_an_owner_can_be_claimed() {
         let mut producers = Producers::default();
-        producers.init("old").unwrap();
-        producers.claim("old", "alice", false).unwrap();
-        assert_eq!(producers.claim("old", "bob", false), Err(owned("old")));
+        producers.init("old", None).unwrap();
+        producers.init("old", Some(&owner("alice"))).unwrap();
+        assert_eq!(producers.init("old", Some(&owner("bob"))), Err(owned("old")));
         // Without a subject, the owner remains.
-        producers.init("old").unwrap();
-        assert_eq!(producers.claim("old", "bob", false), Err(owned("old")));
+        producers.init("old", None).unwrap();
+        assert_eq!(producers.init("old", Some(&owner("bob"))), Err(owned("old")));
     }
 
     #[test]
     fn names_per_subject_are_limited() {
         let mut producers = Producers::default();
-        producers.init("old").unwrap();
+        producers.init("old", None).unwrap();
         for number in 0..NAMED_PRODUCERS_OF_SUBJECT_MAX {
-            producers.claim(&number.to_string(), "greedy", false).unwrap();
+            producers.init(&number.to_string(), Some(&owner("greedy"))).unwrap();
         }
         let full = MetadataError::TooManyProducersOfSubject { subject: "greedy".to_owned() };
-        assert_eq!(producers.claim("one more", "greedy", false), Err(full.clone()));
-        producers.claim("one more", "alice", false).unwrap();
-        producers.claim("7", "greedy", false).unwrap();
-        producers.claim("old", "greedy", false).unwrap();
+        assert_eq!(producers.init("one more", Some(&owner("greedy"))), Err(full.clone()));
+        producers.init("one more", Some(&owner("alice"))).unwrap();
+        producers.init("7", Some(&owner("greedy"))).unwrap();
+        producers.init("old", Some(&owner("greedy"))).unwrap();
         // The stored state has the same limits.
         let json = serde_json::to_string(&producers).unwrap();
         let mut again: Producers = serde_json::from_str(&json).unwrap();
         assert_eq!(again, producers);
-        assert_eq!(again.claim("and more", "greedy", false), Err(full));
+        assert_eq!(again.init("and more", Some(&owner("greedy"))), Err(full));
     }
 
     #[test]
@@ -362,10 +372,11 @@ mod tests {
         let mut producers = Producers::default();
         let long =
             |number: usize| format!("{number:0>width$}", width = PRODUCER_NAME_BYTES_MAX).replace('0', "\"");
-        let refused = (0..).find_map(|number| producers.claim(&long(number), &long(number), false).err());
+        let refused =
+            (0..).find_map(|number| producers.init(&long(number), Some(&owner(&long(number)))).err());
         assert_eq!(refused, Some(MetadataError::ProducerNamesTooLong));
         // Existing names continue to work.
-        producers.claim(&long(1), &long(1), false).unwrap();
+        producers.init(&long(1), Some(&owner(&long(1)))).unwrap();
         let stored = serde_json::to_vec(&producers).unwrap();
         assert!(stored.len() <= NAMED_PRODUCERS_BYTES_MAX + 100, "{}", stored.len());
         assert_eq!(serde_json::from_slice::<Producers>(&stored).unwrap(), producers);

@@ -381,7 +381,8 @@ mod tests {
             metadata.apply(&Command::RemoveNode { node }).unwrap();
         }
         (factor as usize..NODES_MAX).for_each(|number| drop(metadata.apply(&register(number)).unwrap()));
-        let init = |number| Command::InitProducer { name: long(number, PRODUCER_NAME_BYTES_MAX) };
+        let init =
+            |number| Command::InitProducer { name: long(number, PRODUCER_NAME_BYTES_MAX), owner: None };
         let named = (0..).take_while(|number| metadata.apply(&init(*number)).is_ok()).count();
         assert!(named > 10_000, "{named}");
         let secret = || Secret::new(&"x".repeat(SECRET_BYTES_MAX));

@@ -7,7 +7,7 @@ use tokio::time::timeout;
 use varve_controller::{Command, MetadataError, PRODUCER_IDS_BLOCK, ProducerIdentity, Response};
 use varve_types::{ApiError, PRODUCER_NAME_BYTES_MAX, ProducerEpoch, ProducerId};
 
-use crate::access::{ProducerOwner, RequestContext};
+use crate::access::RequestContext;
 use crate::cluster::ClusterView;
 use crate::error::{command_error, invalid, metadata_error, timed_out, unexpected_response};
 use crate::limits::CHANGE_TIMEOUT;
@@ -57,12 +57,8 @@ impl ProducerIds {
         name: &str,
         owner: &str,
     ) -> Result<ProducerIdentity, ApiError> {
-        let command = match ctx.producer_owner(owner).await? {
-            Some(ProducerOwner { subject, take_over }) => {
-                Command::ClaimProducer { name: name.to_owned(), subject: subject.to_string(), take_over }
-            }
-            None => Command::InitProducer { name: name.to_owned() },
-        };
+        let command =
+            Command::InitProducer { name: name.to_owned(), owner: ctx.producer_owner(owner).await? };
         match self.view.metadata.propose(command).await.map_err(command_error)? {
             Ok(Response::Producer(identity)) => Ok(identity),
             Ok(_) => Err(unexpected_response()),
