@@ -12,7 +12,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Debug, Display};
 use std::sync::{Arc, OnceLock};
 use tokio::sync::watch;
-use tokio::time::Instant;
 use varve_env::Env;
 use varve_storage::Storage;
 use varve_types::{NodeId, PartitionId, Term, Timestamp};
@@ -268,13 +267,6 @@ impl<S: StateMachine> CommandLog<S> {
     #[must_use]
     pub fn follow(&self) -> watch::Receiver<Arc<S>> {
         self.state.clone()
-    }
-
-    /// When [`Progress::leader`] becomes `None` unless the leader is heard again; `None` if this node leads or no
-    /// leader is known. No watcher is notified of that change.
-    #[must_use]
-    pub fn leader_known_until(&self) -> Option<Instant> {
-        self.group.leader_known_until()
     }
 
     /// The append time of a command that is proposed now. It follows the median of the nodes' clocks.

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::Stream;
-use tokio::sync::{mpsc, watch};
-use tokio::time::{Instant, sleep, sleep_until};
+use futures::{Stream, stream};
+use tokio::sync::watch;
+use tokio::time::sleep;
 use varve_controller::{FeatureLevel, Liveness, Metadata, Node, NodeState};
 use varve_gossip::MemberStatus;
 use varve_types::{ApiError, NodeId, PartitionId, Reason, Timestamp, meta};
@@ -231,6 +231,9 @@ fn loads(metadata: &Metadata, alive: &BTreeSet<NodeId>) -> BTreeMap<NodeId, Load
 /// How long changes are collected before the list is computed again, which counts all partitions.
 const COLLECT_TIME: Duration = Duration::from_millis(50);
 
+/// How often the list checks whether the controller's leader has become silent.
+const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
 /// The list of servers, computed once for all clients that watch it. A clone is another handle.
 #[derive(Clone, Debug)]
 pub struct ServerList {
@@ -257,9 +260,21 @@ impl ServerList {
         shutdown: Shutdown,
         heartbeat: Duration,
     ) -> impl Stream<Item = Result<Option<Arc<ClusterInfo>>, ApiError>> + Send + use<> {
-        let (items, mut receiver) = mpsc::channel(1);
-        drop(varve_env::spawn_task(send_changes(self.latest.clone(), shutdown, heartbeat, items)));
-        futures::stream::poll_fn(move |cx| receiver.poll_recv(cx))
+        let mut latest = self.latest.clone();
+        latest.mark_changed();
+        stream::unfold(Some((latest, shutdown)), move |watcher| async move {
+            let (mut latest, shutdown) = watcher?;
+            let list = tokio::select! {
+                biased;
+                () = shutdown.begun() => return Some((Err(Shutdown::error()), None)),
+                changed = latest.changed() => {
+                    changed.ok()?;
+                    Some(Arc::clone(&latest.borrow_and_update()))
+                }
+                () = sleep(heartbeat) => None,
+            };
+            Some((Ok(list), Some((latest, shutdown))))
+        })
     }
 }
 
@@ -288,11 +303,7 @@ async fn update_server_list(view: ClusterView, publish: watch::Sender<Arc<Cluste
 /// of that.
 async fn controller_leader_silent(view: &ClusterView) {
     while view.controller_leader().is_some() {
-        match view.metadata.leader_known_until() {
-            Some(until) => sleep_until(until).await,
-            // This node leads.
-            None => std::future::pending().await,
-        }
+        sleep(LEADER_CHECK_INTERVAL).await;
     }
 }
 
@@ -304,32 +315,6 @@ fn publish_if_new(publish: &watch::Sender<Arc<ClusterInfo>>, info: ClusterInfo) 
         }
         is_new
     });
-}
-
-async fn send_changes(
-    mut latest: watch::Receiver<Arc<ClusterInfo>>,
-    shutdown: Shutdown,
-    heartbeat: Duration,
-    items: mpsc::Sender<Result<Option<Arc<ClusterInfo>>, ApiError>>,
-) {
-    latest.mark_changed();
-    let mut sent_at = Instant::now();
-    loop {
-        let item = tokio::select! {
-            biased;
-            () = items.closed() => return,
-            () = shutdown.begun() => return drop(items.send(Err(Shutdown::error())).await),
-            changed = latest.changed() => match changed {
-                Ok(()) => Some(Arc::clone(&latest.borrow_and_update())),
-                Err(_) => return,
-            },
-            () = sleep_until(sent_at + heartbeat) => None,
-        };
-        if items.send(Ok(item)).await.is_err() {
-            return;
-        }
-        sent_at = Instant::now();
-    }
 }
 
 #[cfg(test)]

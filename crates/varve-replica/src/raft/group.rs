@@ -370,16 +370,6 @@ impl RaftGroup {
         Progress { leader: self.if_recent(progress.leader), ..progress }
     }
 
-    /// The earliest time at which [`RaftGroup::leader`] becomes `None`; `None` if this node leads.
-    pub(crate) fn leader_known_until(&self) -> Option<Instant> {
-        let leader = self.leader().filter(|leader| *leader != self.node())?;
-        let contact = self.leader_contact.get();
-        Some(
-            Instant::now()
-                + self.peers.failure_detector().time_left(leader, contact, self.timing.election_max()),
-        )
-    }
-
     fn if_recent(&self, leader: Option<NodeId>) -> Option<NodeId> {
         let detector = self.peers.failure_detector();
         let is_silent =
