@@ -42,6 +42,6 @@ pub use cluster_health::{ClusterHealth, NodeReport, UnopenedReplica};
 pub use cpu_pool::{CpuPool, Effort};
 pub use forward::ReplicaSize;
 pub use health::{Check, Checks, NodeHealth};
-pub use memory_budget::{ClientBudget, MemoryBudget, MemoryPermit, ReceiveLimit};
+pub use memory_budget::{ClientBudget, MemoryBudget, MemoryPermit, ReceiveLimit, with_memory};
 pub use peer_service::PeerService;
 pub use shutdown::Shutdown;

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::AbortHandle;
 use tokio::time::sleep;
@@ -137,6 +138,23 @@ impl MemoryPermit {
             drop(permit.split(permit.num_permits().saturating_sub(bytes)));
         }
     }
+}
+
+/// Data that releases its memory when it is dropped. A connection keeps data until it can be sent, which can be long
+/// after the response is complete.
+pub fn with_memory<M: Send + 'static>(data: Bytes, memory: M) -> Bytes {
+    struct Reserved<M> {
+        data: Bytes,
+        _memory: M,
+    }
+
+    impl<M> AsRef<[u8]> for Reserved<M> {
+        fn as_ref(&self) -> &[u8] {
+            &self.data
+        }
+    }
+
+    Bytes::from_owner(Reserved { data, _memory: memory })
 }
 
 impl MemoryBudget {

@@ -23,7 +23,7 @@ use crate::forward::{
 use crate::groups::GroupRequest;
 use crate::limits::{PEER_FETCH_BUDGET_BYTES, PEER_POLL_MAX, STREAM_PIECE_BYTES_MAX};
 use crate::local_topics::{Replica, TopicPartition};
-use crate::memory_budget::{Client, ClientBudget, MemoryBudget, MemoryPermit};
+use crate::memory_budget::{Client, ClientBudget, MemoryBudget, with_memory};
 use crate::produce::{BatchSize, local_outcome};
 use crate::route::{RECOVERY_TIMEOUT, check_participation};
 use crate::shutdown::Shutdown;
@@ -264,9 +264,10 @@ async fn fetch(
         batches: batches.iter().map(BatchHead::of).collect(),
         too_large,
     };
-    let head = HeadWithPermit { bytes: encode_head(&Ok::<_, ()>(head)), _permit: memory.into_permit() };
+    // The head is dropped when the whole answer is sent.
+    let head = with_memory(encode_head(&Ok::<_, ()>(head)).into(), memory.into_permit());
     let batches = batches.into_iter().map(|stored| stored.batch.into_bytes());
-    Ok(Payload::new([Bytes::from_owner(head)].into_iter().chain(batches).collect()))
+    Ok(Payload::new([head].into_iter().chain(batches).collect()))
 }
 
 async fn wait_for_records(
@@ -285,18 +286,6 @@ async fn wait_for_records(
             Ok(Err(error)) => Err(target.read_error(error)),
             Ok(Ok(_)) | Err(_) => Ok(()),
         },
-    }
-}
-
-/// The head of an answer. It is dropped when the whole answer is sent, which releases the memory of its batches.
-struct HeadWithPermit {
-    bytes: Vec<u8>,
-    _permit: Option<MemoryPermit>,
-}
-
-impl AsRef<[u8]> for HeadWithPermit {
-    fn as_ref(&self) -> &[u8] {
-        &self.bytes
     }
 }
 

@@ -21,7 +21,7 @@ pub mod telemetry;
 #[cfg(any(test, feature = "testing"))]
 mod testing;
 
-pub use clock::{SystemClock, WallClock};
+pub use clock::{SystemClock, WallClock, sleep_until};
 pub use entropy::{Entropy, SystemEntropy};
 pub use env::Env;
 pub use log_limiter::{LOG_INTERVAL, LogLimiter, ReportedError};

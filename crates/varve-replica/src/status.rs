@@ -86,6 +86,22 @@ pub struct FollowerState {
     pub silent_for: Option<Duration>,
 }
 
+impl FollowerState {
+    /// Whether the member has answered the leader within two seconds.
+    #[must_use]
+    pub fn is_reachable(&self) -> bool {
+        const SILENT_MAX: Duration = Duration::from_secs(2);
+        self.silent_for.is_some_and(|silent| silent < SILENT_MAX)
+    }
+
+    /// Whether the member is reachable, and lacks at most about a thousand entries.
+    #[must_use]
+    pub fn is_in_sync(&self) -> bool {
+        const LAG_ENTRIES_MAX: u64 = 1024;
+        self.is_reachable() && self.matched.is_some() && self.lag_entries <= LAG_ENTRIES_MAX
+    }
+}
+
 /// A follower that lacks entries of the log, as the leader sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LaggingFollower {

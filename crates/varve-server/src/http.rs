@@ -26,7 +26,7 @@ use tonic::codegen::Service;
 use varve_api::headers::CLUSTER;
 use varve_authz::{Action, Object};
 use varve_broker::access::{AccessControl, Subject, log_denial};
-use varve_broker::{Checks, ClientBudget, MemoryBudget, NodeHealth, Principal, ReceiveLimit};
+use varve_broker::{Checks, ClientBudget, MemoryBudget, NodeHealth, Principal, ReceiveLimit, with_memory};
 use varve_env::net::Listener;
 use varve_env::telemetry::{Exposition, Telemetry};
 use varve_env::{Blocking, LogLimiter};
@@ -360,23 +360,6 @@ where
             Ok(response.map(|page| if is_head { Body::empty() } else { Body::new(Full::new(page)) }))
         }))
     }
-}
-
-/// Data of a response that releases its memory when it is dropped. The end of the body would be too early: hyper passes
-/// all of it to the HTTP/2 connection, which keeps it until it can be sent.
-pub(crate) fn with_memory<M: Send + 'static>(data: Bytes, memory: M) -> Bytes {
-    struct Reserved<M> {
-        data: Bytes,
-        _memory: M,
-    }
-
-    impl<M> AsRef<[u8]> for Reserved<M> {
-        fn as_ref(&self) -> &[u8] {
-            &self.data
-        }
-    }
-
-    Bytes::from_owner(Reserved { data, _memory: memory })
 }
 
 /// Whether a request names another cluster than this one.

@@ -23,9 +23,6 @@ const ROUND_PAUSE: Duration = Duration::from_millis(50);
 /// Longest time for one change of the controller's group, or of the metadata, before it is tried again.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A node that gossips counts as reachable if it has answered the controller's leader within this time.
-const SILENT_MAX: Duration = Duration::from_secs(2);
-
 /// A node that gossips but was unreachable for this time counts as failed: it may have published a wrong address, and
 /// must not hold up changes.
 const UNREACHABLE_MAX: Duration = Duration::from_secs(5);
@@ -38,9 +35,6 @@ const NEVER_REACHED_MAX: Duration = Duration::from_secs(40);
 /// anyway. This is longer than a restart. Partitions with two replicas then continue without the node, which deletes
 /// its own replicas when it returns.
 const DRAINING_FAILED_MAX: Duration = Duration::from_secs(60);
-
-/// A node that lacks more entries of the controller's log does not become a voter yet.
-const VOTER_LAG_MAX: u64 = 1024;
 
 /// How long a node gets no new replica of a partition after its damaged one has left the group. A node removes the files
 /// when it learns that it should no longer have the replica. If it got a new one before that, it would keep the damaged
@@ -134,8 +128,7 @@ impl Balancer {
         while self.group_change.try_join_next().is_some() {}
         if self.group_change.is_empty() {
             let keeps_up = |node: &NodeId| {
-                members.voters.contains(node)
-                    || followers.get(node).is_some_and(|state| is_reachable(state) && is_current(state))
+                members.voters.contains(node) || followers.get(node).is_some_and(FollowerState::is_in_sync)
             };
             let alive = liveness.alive.iter().copied().filter(keeps_up).collect();
             let eligible = Liveness { alive, ..liveness.clone() };
@@ -179,7 +172,8 @@ impl Balancer {
     ) -> Liveness {
         let this = self.view.this();
         let state = self.view.state();
-        let answers = |node: &NodeId| *node == this || followers.get(node).is_some_and(is_reachable);
+        let answers =
+            |node: &NodeId| *node == this || followers.get(node).is_some_and(FollowerState::is_reachable);
         self.unreachable.update(gossiping.iter().copied().filter(|node| !answers(node)).collect());
         let mut alive = gossiping.clone();
         for node in self.unreachable.longer_than(UNREACHABLE_MAX) {
@@ -260,15 +254,6 @@ impl DamagedReplicas {
     }
 }
 
-/// Whether a node has answered the leader a moment ago.
-pub(super) fn is_reachable(follower: &FollowerState) -> bool {
-    follower.silent_for.is_some_and(|silent| silent < SILENT_MAX)
-}
-
-fn is_current(follower: &FollowerState) -> bool {
-    follower.matched.is_some() && follower.lag_entries <= VOTER_LAG_MAX
-}
-
 /// A change of the controller's group.
 enum RaftGroupChange {
     HandOver(NodeId),
@@ -311,7 +296,7 @@ fn next_group_change(
         let can_lead = |node: &NodeId| {
             eligible.is_alive(*node)
                 && !eligible.full.contains(node)
-                && followers.get(node).is_some_and(is_current)
+                && followers.get(node).is_some_and(FollowerState::is_in_sync)
         };
         if let Some(successor) = members.voters.iter().copied().find(can_lead) {
             return Some(RaftGroupChange::HandOver(successor));

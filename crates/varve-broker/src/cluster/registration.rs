@@ -6,9 +6,9 @@ use std::time::Duration;
 use futures::{StreamExt, stream};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use varve_controller::{Command, Node, NodeState};
+use varve_replica::FollowerState;
 use varve_types::{NodeId, Reason};
 
-use super::balancer::is_reachable;
 use super::changes::next_change;
 use super::error::ClusterError;
 use super::identity::{FOUNDER, NodeIdentity};
@@ -248,7 +248,8 @@ fn describe_voters(view: &ClusterView) -> String {
 /// Whether this node leads the controller, and another live node does not answer it.
 fn is_ignored(view: &ClusterView) -> bool {
     let followers = view.metadata.followers();
-    let answers = |node: &NodeId| *node == view.this() || followers.get(node).is_some_and(is_reachable);
+    let answers =
+        |node: &NodeId| *node == view.this() || followers.get(node).is_some_and(FollowerState::is_reachable);
     view.controller_leader() == Some(view.this()) && !view.alive().iter().all(answers)
 }
 

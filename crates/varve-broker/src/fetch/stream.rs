@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use futures::Stream;
 use tokio::sync::{Semaphore, mpsc, watch};
-use tokio::time::sleep;
+use tokio::time::Instant;
+use varve_env::sleep_until;
 use varve_types::ApiError;
 
 use super::{Piece, ReadMemory, Reader, Source};
@@ -147,7 +148,7 @@ impl StreamTask {
                     }
                     return Ok(());
                 }
-                () = pause(self.heartbeat) => {}
+                () = sleep_until(self.heartbeat.and_then(|interval| Instant::now().checked_add(interval))) => {}
                 // Clients that request no heartbeats receive only records.
                 Ok(()) = self.partition_count.changed(), if self.heartbeat.is_some() => {}
             }
@@ -158,13 +159,6 @@ impl StreamTask {
 
     async fn send(&self, event: Result<StreamEvent, ApiError>) -> Result<(), StreamEnded> {
         self.events.send(event).await.map_err(|_| StreamEnded)
-    }
-}
-
-async fn pause(interval: Option<Duration>) {
-    match interval {
-        Some(interval) => sleep(interval).await,
-        None => std::future::pending().await,
     }
 }
 

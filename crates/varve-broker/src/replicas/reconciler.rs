@@ -13,7 +13,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::{JoinError, JoinSet};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep};
 use varve_controller::Metadata;
 use varve_replica::{OpenReplicaError, Partition};
 use varve_types::{PartitionId, TopicName};
@@ -124,18 +124,12 @@ impl Reconciler {
             self.reconcile();
             // Retries that were due before `now` have begun, or begin when an operation ends.
             let next_retry = self.retries.next_after(now);
-            let retry = async {
-                match next_retry {
-                    Some(at) => sleep_until(at).await,
-                    None => std::future::pending().await,
-                }
-            };
             let must_continue_alone = self.wanted.values().any(|wanted| wanted.sole_voter);
             tokio::select! {
                 changed = metadata.changed() => if changed.is_err() { return },
                 // A replica may have failed.
                 () = self.changes.next() => {}
-                () = retry => {}
+                () = varve_env::sleep_until(next_retry) => {}
                 () = sleep(LEADER_CHECK_INTERVAL), if must_continue_alone => {}
                 Some(result) = self.operations.join_next() => self.finish(result).await,
             }

@@ -145,7 +145,7 @@ impl Worker {
             biased;
             answer = answer => Some(answer),
             () = self.queue.woken() => None,
-            () = sleep_until(timer) => None,
+            () = varve_env::sleep_until(timer) => None,
         }
     }
 
@@ -560,13 +560,6 @@ fn record_too_large(size: u64, limit: u64) -> ApiError {
     ApiError::new(Reason::RecordTooLarge, message)
         .with(meta::SIZE_BYTES, size)
         .with(meta::SIZE_BYTES_MAX, limit)
-}
-
-async fn sleep_until(time: Option<Instant>) {
-    match time {
-        Some(time) => tokio::time::sleep_until(time).await,
-        None => std::future::pending().await,
-    }
 }
 
 /// Encodes a batch again with another producer id, because the checksum covers the id, and with only the

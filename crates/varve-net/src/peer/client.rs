@@ -415,7 +415,7 @@ async fn write_requests(
     let mut call = first;
     let mut probes = tokio::time::interval(silence_timeout(lane) / 4);
     probes.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut expired = std::pin::pin!(reached(expires));
+    let mut expired = std::pin::pin!(varve_env::sleep_until(expires));
     loop {
         if call.answer.is_closed() && !lane.is_probed() {
             // The caller has timed out and will send the message again. On a slow link, outdated messages would delay
@@ -485,13 +485,6 @@ async fn write_request(
 async fn write_probe(stream: &mut WriteHalf<BoxStream>) -> io::Result<()> {
     write_frame(stream, FrameKind::Request, 0, Payload::default()).await?;
     stream.flush().await
-}
-
-async fn reached(time: Option<Instant>) {
-    match time {
-        Some(time) => tokio::time::sleep_until(time).await,
-        None => std::future::pending().await,
-    }
 }
 
 /// Reads answers and delivers them until the connection fails.

@@ -30,11 +30,10 @@ use varve_api::limits::MESSAGE_BYTES_MAX;
 use varve_api::status::to_status;
 use varve_broker::error::overloaded;
 use varve_broker::limits::PRODUCE_BYTES_IN_FLIGHT_MAX;
-use varve_broker::{ClientBudget, MemoryBudget, MemoryPermit, Principal};
+use varve_broker::{ClientBudget, MemoryBudget, MemoryPermit, Principal, with_memory};
 
 use super::record_counter::{ITEM_BYTES, MessageType, RecordCounter};
 use crate::arrival::{ArrivalDeadline, too_slow};
-use crate::http::with_memory;
 use crate::limits::{MEMORY_WAIT_MAX, PRODUCE_ITEMS_MAX, REQUEST_BYTES_MAX};
 use crate::security::ConnectInfo;
 

@@ -16,6 +16,7 @@ use varve_kafka::{
     ErrorCode, FetchPartition, FetchRequest, FetchResponse, FetchTopic, FetchablePartitionResponse,
     FetchableTopicResponse, LeaderIdAndEpoch, NodeEndpoint,
 };
+use varve_replica::FollowerState;
 use varve_storage::StoredBatch;
 use varve_types::{ApiError, NodeId, Offset, Reason, Term, meta};
 
@@ -27,11 +28,6 @@ use crate::limits::KAFKA_FETCH_ANSWER_BYTES_MAX;
 
 /// Longest time that a fetch may wait for records.
 const WAIT_MAX: Duration = Duration::from_secs(5 * 60);
-
-/// Consumers are sent to a follower in their rack only if it has answered the leader within this time, and lacks at
-/// most this many entries.
-const FOLLOWER_SILENT_MAX: Duration = Duration::from_secs(3);
-const FOLLOWER_LAG_MAX: u64 = 1_000;
 
 /// Answers a request. It keeps its `memory` until the earlier requests of the connection are answered, because a client
 /// can send many requests behind one that waits for records.
@@ -422,15 +418,10 @@ fn replica_in_rack(call: &Call, target: &TopicPartition, rack: &str, offset: Off
     let placement = state.placement(target.id())?;
     // A new replica takes long to copy the records. It would refuse the client, which then asks the leader again, and
     // the leader would send it back.
-    let is_current = |node: &NodeId| {
-        let follower = replica.followers().ok().and_then(|followers| followers.get(node).copied());
-        follower.is_some_and(|follower| {
-            let answers = follower.silent_for.is_some_and(|silent| silent < FOLLOWER_SILENT_MAX);
-            answers && follower.lag_entries <= FOLLOWER_LAG_MAX
-        })
-    };
+    let followers = replica.followers().ok()?;
+    let is_in_sync = |node: &NodeId| followers.get(node).is_some_and(FollowerState::is_in_sync);
     let is_sound =
-        |node: &NodeId| alive.contains(node) && !placement.damaged.contains(node) && is_current(node);
+        |node: &NodeId| alive.contains(node) && !placement.damaged.contains(node) && is_in_sync(node);
     let mut in_rack = placement.replicas.iter().copied().filter(|node| is_in_rack(call, *node, rack));
     let node = in_rack.find(is_sound)?;
     Some(State::PreferredReplica { node, high_watermark: Some(progress.high_watermark) })

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep_until};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use varve_broker::ReceiveLimit;
 use varve_net::Connection;
@@ -73,10 +73,7 @@ impl ConnectionExpiry {
 
     /// Waits until the connection expires.
     pub(crate) async fn passed(self) {
-        match self.0 {
-            Some(time) => sleep_until(time).await,
-            None => std::future::pending().await,
-        }
+        varve_env::sleep_until(self.0).await;
     }
 }
 
