@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::StreamExt;
 use futures::future::join_all;
-use futures::{StreamExt, stream};
 use tokio::time::timeout;
 use varve_authz::Object;
 use varve_controller::{Command, MetadataError, Node, Placement, Response};
@@ -18,7 +18,7 @@ use crate::cluster::{JoinedCluster, NodeRegistration, hand_over};
 use crate::error::{group_error, metadata_error, node_not_found, timed_out, unexpected_response};
 use crate::fetch::refresh_high_watermark;
 use crate::forward::{PeerRequest, ReplicaReport, ReplicaSize};
-use crate::limits::{CHANGE_TIMEOUT, REPORT_TIMEOUT, REPORTS_AT_ONCE, TRANSFER_TIMEOUT};
+use crate::limits::{CHANGE_TIMEOUT, REPORT_TIMEOUT, TRANSFER_TIMEOUT};
 use crate::local_topics::{Replica, Topic, TopicPartition};
 use crate::replicas::{serves_clients, transfer_if_fit};
 use crate::route::{Route, Router};
@@ -492,26 +492,20 @@ impl Broker {
         let mut described = described.unwrap_or_default();
         let this = self.view.this();
         let alive = self.view.alive();
-        let mut by_node: BTreeMap<NodeId, Vec<(usize, PartitionId)>> = BTreeMap::new();
-        for (at, (partition, id)) in described.iter().zip(&topic.definition.partitions).enumerate() {
+        let ids = topic.definition.partitions.iter().copied();
+        let mut partitions: BTreeMap<PartitionId, &mut PartitionDescription> =
+            ids.zip(&mut described).collect();
+        let mut asked = Vec::new();
+        for (id, partition) in &partitions {
             let replicas = partition.replicas.iter().copied().filter(|node| alive.contains(node));
             let nodes: BTreeSet<NodeId> =
                 replicas.chain(partition.leader.map(|(leader, _)| leader)).collect();
-            for node in nodes.into_iter().filter(|node| *node != this) {
-                by_node.entry(node).or_default().push((at, *id));
-            }
+            asked.extend(nodes.into_iter().filter(|node| *node != this).map(|node| (node, *id)));
         }
-        let requests = stream::iter(by_node).map(|(node, partitions)| async move {
-            let ids = partitions.iter().map(|(_, id)| *id).collect();
-            let request = PeerRequest::DescribeReplicas { partitions: ids };
-            let reports: Vec<ReplicaReport> = self.forwarder.try_read(node, &request).await?;
-            Some((node, partitions, reports))
-        });
-        for (node, partitions, reports) in
-            requests.buffer_unordered(REPORTS_AT_ONCE).collect::<Vec<_>>().await.into_iter().flatten()
-        {
-            for ((at, _), report) in partitions.into_iter().zip(reports) {
-                described[at].add_report(node, &report);
+        let mut answers = self.forwarder.describe_replicas(asked);
+        while let Some((node, reports)) = answers.next().await {
+            for (id, report) in reports {
+                partitions.entry(id).and_modify(|partition| partition.add_report(node, &report));
             }
         }
         described

@@ -9,8 +9,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
-use futures::FutureExt;
 use futures::future::{BoxFuture, Shared, WeakShared, try_join};
+use futures::{FutureExt, StreamExt, stream};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -23,7 +23,8 @@ use varve_types::{ApiError, Batch, Index, NodeId, Offset, PartitionId, Reason, T
 
 use crate::error::timed_out;
 use crate::limits::{
-    CHANGE_TIMEOUT, FRESHNESS_TIMEOUT, PEER_POLL_MAX, REPORT_TIMEOUT, STREAM_PIECE_BYTES_SMALL,
+    CHANGE_TIMEOUT, FRESHNESS_TIMEOUT, PEER_POLL_MAX, REPORT_TIMEOUT, REPORTS_AT_ONCE,
+    STREAM_PIECE_BYTES_SMALL,
 };
 use crate::local_topics::{Replica, TopicPartition};
 
@@ -376,6 +377,24 @@ impl Forwarder {
     ) -> Option<ReplicaReport> {
         let request = PeerRequest::DescribeReplicas { partitions: vec![partition] };
         self.try_read::<Vec<ReplicaReport>>(node, &request).await?.pop()
+    }
+
+    /// Requests the reports about these replicas, with one request for each node. Returns the answers as they arrive. A
+    /// node that does not answer has no reports.
+    pub(crate) fn describe_replicas(
+        &self,
+        replicas: Vec<(NodeId, PartitionId)>,
+    ) -> stream::BoxStream<'_, (NodeId, Vec<(PartitionId, ReplicaReport)>)> {
+        let mut by_node: BTreeMap<NodeId, Vec<PartitionId>> = BTreeMap::new();
+        for (node, partition) in replicas {
+            by_node.entry(node).or_default().push(partition);
+        }
+        let requests = stream::iter(by_node).map(move |(node, partitions)| async move {
+            let request = PeerRequest::DescribeReplicas { partitions: partitions.clone() };
+            let reports: Vec<ReplicaReport> = self.try_read(node, &request).await.unwrap_or_default();
+            (node, partitions.into_iter().zip(reports).collect())
+        });
+        requests.buffer_unordered(REPORTS_AT_ONCE).boxed()
     }
 
     /// Whether this node can send heartbeats and entries to another one. They have separate connections.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::{StreamExt, stream};
+use futures::StreamExt;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use varve_replica::{Partition, ReadError};
@@ -14,8 +14,7 @@ use crate::access::RequestContext;
 use crate::broker::Broker;
 use crate::cluster::{MetadataState, next_change};
 use crate::error::open_error;
-use crate::forward::{PeerRequest, ReplicaReport};
-use crate::limits::{LEADER_TIMEOUT, REPORTS_AT_ONCE};
+use crate::limits::LEADER_TIMEOUT;
 use crate::local_topics::{PublishedTopics, Replica, TopicPartition};
 
 /// Longest pause before a request is tried again while nothing is reported that could change its route. A leader that
@@ -284,26 +283,18 @@ impl Broker {
     ) -> BTreeMap<PartitionId, (NodeId, Term)> {
         let state = self.view.state();
         let this = self.view.this();
-        let mut by_node: BTreeMap<NodeId, Vec<PartitionId>> = BTreeMap::new();
+        let mut replicas = Vec::new();
         for id in partitions {
             let hosting = state.placement(*id).into_iter().flat_map(|placement| placement.hosting());
-            for node in hosting.filter(|node| *node != this) {
-                by_node.entry(node).or_default().push(*id);
-            }
+            replicas.extend(hosting.filter(|node| *node != this).map(|node| (node, *id)));
         }
-        let requests = stream::iter(by_node).map(|(node, partitions)| async move {
-            let request = PeerRequest::DescribeReplicas { partitions: partitions.clone() };
-            let reports: Vec<ReplicaReport> = self.forwarder.try_read(node, &request).await?;
-            Some((node, partitions, reports))
-        });
-        let mut answers = requests.buffer_unordered(REPORTS_AT_ONCE);
+        let mut answers = self.forwarder.describe_replicas(replicas);
         let mut leaders: BTreeMap<PartitionId, (NodeId, Term)> = BTreeMap::new();
         let deadline = Instant::now() + LEADER_ANSWER_TIMEOUT;
         while leaders.len() < partitions.len()
-            && let Ok(Some(answer)) = timeout_at(deadline, answers.next()).await
+            && let Ok(Some((node, reports))) = timeout_at(deadline, answers.next()).await
         {
-            let Some((node, partitions, reports)) = answer else { continue };
-            for (id, report) in partitions.into_iter().zip(reports) {
+            for (id, report) in reports {
                 let Some(term) = report.leads else { continue };
                 // A former leader may not know yet that there is a new one.
                 if leaders.get(&id).is_none_or(|(_, known)| *known < term) {
