@@ -89,13 +89,6 @@ impl Group {
         self.members.len() + self.generation.members.len()
     }
 
-    /// Whether every member owns the partitions of its assignment, according to the replicated state. Only
-    /// [`ClassicGroups`](crate::ClassicGroups) knows about a rebalance of the classic protocol in progress.
-    #[must_use]
-    pub fn is_settled(&self) -> bool {
-        if self.is_classic() { !self.generation.has_lost_members } else { self.members.are_settled() }
-    }
-
     /// The topics that its members read.
     #[must_use]
     pub fn read_topics(&self) -> ReadTopics<'_> {

@@ -513,7 +513,7 @@ async fn a_member_whose_connection_breaks_while_it_joins_is_not_live() {
     assert!(poll!(&mut joining).is_pending());
     drop(joining);
     // The coordinator assigns partitions after it has created the session.
-    let is_settled = async || shard.log.state().get(GROUP)?.is_settled().then_some(());
+    let is_settled = async || shard.log.state().get(GROUP)?.members().are_settled().then_some(());
     until("the member has joined", is_settled).await;
     assert!(!broker.is_instance_in_use(GROUP, "worker", "second", Duration::from_secs(60)));
 }

@@ -462,7 +462,7 @@ impl Model {
         let group = self.coordinator.groups.get(GROUP).unwrap();
         partitions.len() == usize::from(PARTITIONS)
             && group.member_count() == CLIENTS
-            && group.is_settled()
+            && !group.generation().has_lost_members
             && self.coordinator.classic.state(GROUP) == ClassicState::Stable
     }
 }
