@@ -17,7 +17,9 @@ use varve_env::net::BoxStream;
 use varve_env::telemetry::Telemetry;
 use varve_env::{Env, SeededEntropy};
 use varve_net::{OpenGate, PeerClient, PeerHandler, PeerIdentity, PeerNetwork, serve_peer};
-use varve_replica::{Acks, CommandLog, MemoryNetwork, Partition, Peers, Produce, RaftSettings, RaftTiming};
+use varve_replica::{
+    Acks, CommandLog, CommandLogSettings, MemoryNetwork, Partition, Peers, Produce, RaftSettings, RaftTiming,
+};
 use varve_storage::{Storage, StorageConfig};
 use varve_types::{
     ApiError, BatchBuilder, Compression, Limits, NodeId, PartitionId, Reason, Timestamp, TopicName,
@@ -298,8 +300,10 @@ async fn config(
     network.connect(&peers);
     let timing = RaftTiming { heartbeat_ms: 50, election_ms: 500 };
     let group = RaftSettings { timing, voters: voters.clone(), ..RaftSettings::default() };
+    let initial = MetadataState::default();
+    let settings = CommandLogSettings::default();
     let metadata =
-        CommandLog::join(&env, &storage, PartitionId::CONTROLLER, &peers, &group, MetadataState::default());
+        CommandLog::join(&env, &storage, PartitionId::CONTROLLER, &peers, &group, initial, settings);
     let known = |id| KnownPeer { id, rpc_addr: NO_ADDR.to_owned(), gossip_addr: String::new() };
     // Tests may register one more node, which does not run.
     let absent = NodeId::new(voters.len() as u64 + 1);

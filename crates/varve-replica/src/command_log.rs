@@ -96,21 +96,6 @@ impl<S: StateMachine> CommandLog<S> {
         peers: &Peers,
         group: &RaftSettings,
         initial: S,
-    ) -> Result<Self, OpenReplicaError> {
-        Self::join_with(env, storage, id, peers, group, initial, CommandLogSettings::default()).await
-    }
-
-    /// Like [`CommandLog::join`], with explicit settings.
-    ///
-    /// # Errors
-    /// As for [`CommandLog::join`].
-    pub async fn join_with(
-        env: &Env,
-        storage: &Storage,
-        id: PartitionId,
-        peers: &Peers,
-        group: &RaftSettings,
-        initial: S,
         settings: CommandLogSettings,
     ) -> Result<Self, OpenReplicaError> {
         let log = open_log(env, storage, id, settings.log.clone()).await?;

@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 use varve_controller::Metadata;
 use varve_env::Env;
-use varve_replica::{OpenReplicaError, Peers, RaftSettings, RaftTiming, read_state};
+use varve_replica::{CommandLogSettings, OpenReplicaError, Peers, RaftSettings, RaftTiming, read_state};
 use varve_storage::{Finding, OpenError, ReadOnlyStorage, Storage};
 use varve_types::{NodeId, PartitionId};
 
@@ -137,7 +137,8 @@ impl MetadataOpener<'_> {
         let mut has_waited = false;
         loop {
             let initial = MetadataState(Metadata::new(self.identity.first_producer_id()));
-            match MetadataLog::join(self.env, self.storage, id, self.peers, &group, initial).await {
+            let settings = CommandLogSettings::default();
+            match MetadataLog::join(self.env, self.storage, id, self.peers, &group, initial, settings).await {
                 Err(error) if error.is_disk_full() => {
                     if !has_waited {
                         tracing::warn!(%error, "the disk is full: the start continues once there is space");

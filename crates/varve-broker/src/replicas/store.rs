@@ -60,7 +60,7 @@ impl ShardOpener {
                 Box::pin(async move {
                     let ReplicaStore { env, storage, peers, .. } = store;
                     let log =
-                        CommandLog::join_with(env, storage, id, peers, group, S::default(), settings).await?;
+                        CommandLog::join(env, storage, id, peers, group, S::default(), settings).await?;
                     Ok((log.partition().clone(), Arc::new(log) as AnyCommandLog))
                 })
             },

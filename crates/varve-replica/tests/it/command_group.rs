@@ -9,8 +9,8 @@ use std::sync::Arc;
 use varve_env::disk::{CrashMode, FaultyDisk};
 use varve_env::{Env, SeededEntropy};
 use varve_replica::{
-    COMMAND_BYTES_MAX, CommandLog, MemoryNetwork, Peers, ProduceError, RaftGroupError, RaftSettings,
-    RaftTiming,
+    COMMAND_BYTES_MAX, CommandLog, CommandLogSettings, MemoryNetwork, Peers, ProduceError, RaftGroupError,
+    RaftSettings, RaftTiming,
 };
 use varve_storage::{Storage, StorageConfig};
 use varve_types::{NodeId, PartitionId};
@@ -47,7 +47,9 @@ impl Nodes {
         self.network.connect(&peers);
         let timing = RaftTiming { heartbeat_ms: 50, election_ms: 300 };
         let group = RaftSettings { timing, voters: self.voters.clone(), ..RaftSettings::default() };
-        let log = within(CommandLog::join(&env, &storage, ID, &peers, &group, Sum::default())).await.unwrap();
+        let settings = CommandLogSettings::default();
+        let log = CommandLog::join(&env, &storage, ID, &peers, &group, Sum::default(), settings);
+        let log = within(log).await.unwrap();
         drop(self.nodes.insert(node, Node { disk, log, _storage: storage }));
     }
 

@@ -2,7 +2,7 @@ use crate::cluster::until;
 use crate::fixture::{Fixture, within};
 use bytes::Bytes;
 use std::num::ParseIntError;
-use varve_replica::{COMMAND_BYTES_MAX, CommandLog, ProduceError, StateMachine};
+use varve_replica::{COMMAND_BYTES_MAX, CommandLog, CommandLogSettings, ProduceError, StateMachine};
 use varve_types::{PartitionId, Timestamp};
 
 /// A command whose encoding exceeds the maximum size.
@@ -60,8 +60,15 @@ impl StateMachine for Sum {
 
 async fn open(fixture: &Fixture) -> CommandLog<Sum> {
     let (peers, group) = fixture.sole_member();
-    let joined =
-        CommandLog::join(&fixture.env, &fixture.storage, PartitionId::new(0), &peers, &group, Sum::default());
+    let joined = CommandLog::join(
+        &fixture.env,
+        &fixture.storage,
+        PartitionId::new(0),
+        &peers,
+        &group,
+        Sum::default(),
+        CommandLogSettings::default(),
+    );
     let log = within(joined).await.unwrap();
     within(log.ready()).await.unwrap();
     log

@@ -78,7 +78,7 @@ async fn try_start_with<S: StateMachine + Default>(
     network.connect(&peers);
     let timing = RaftTiming { heartbeat_ms: 50, election_ms: 300 };
     let group = RaftSettings { timing, voters: BTreeSet::from([FIRST]), ..RaftSettings::default() };
-    let joined = CommandLog::join_with(&env, &storage, ID, &peers, &group, S::default(), settings());
+    let joined = CommandLog::join(&env, &storage, ID, &peers, &group, S::default(), settings());
     Ok(Node { disk, log: within(joined).await?, storage })
 }
 

@@ -90,8 +90,7 @@ impl Host {
         let env = &self.env;
         let storage = &self.storage;
         let group = self.group(voters);
-        let joined =
-            CommandLog::join_with(env, storage, COMMANDS, &self.peers, &group, Sum::default(), settings);
+        let joined = CommandLog::join(env, storage, COMMANDS, &self.peers, &group, Sum::default(), settings);
         within(joined).await.unwrap()
     }
 }

@@ -20,7 +20,7 @@ use varve_controller::{Command, FeatureLevel};
 use varve_env::disk::{CrashMode, FaultyDisk};
 use varve_env::{Env, SeededEntropy};
 use varve_gossip::{MemoryNetwork, Tags};
-use varve_replica::{CommandLog, Peers, RaftSettings, RawCommands};
+use varve_replica::{CommandLog, CommandLogSettings, Peers, RaftSettings, RawCommands};
 use varve_server::{ClusterError, Discovery, FatalError, Node, NodeConfig, StartError};
 use varve_storage::{Storage, StorageConfig};
 use varve_types::{ApiError, NodeId, PartitionId, Reason, meta};
@@ -199,7 +199,8 @@ async fn node_does_not_start_on_metadata_of_a_newer_version() {
     let peers = Peers::new(this, network.of(this), Arc::clone(&env.clock));
     let group = RaftSettings { voters: BTreeSet::from([this]), ..RaftSettings::default() };
     let initial = RawCommands::default();
-    let log = CommandLog::join(&env, &storage, PartitionId::CONTROLLER, &peers, &group, initial);
+    let settings = CommandLogSettings::default();
+    let log = CommandLog::join(&env, &storage, PartitionId::CONTROLLER, &peers, &group, initial, settings);
     let log = within(log).await.unwrap();
     within(log.propose(Command::RaiseFeatureLevel { level }.encode().into())).await.unwrap();
     let disk = disk.crash(CrashMode::SyncedOnly);
