@@ -23,9 +23,6 @@ pub const STREAM_BATCH_BYTES_MIN: usize = STREAM_BYTES_IN_FLIGHT_MAX / 1024;
 /// produce streams wait, and single produce requests are answered with `OVERLOADED`.
 pub const PRODUCE_BYTES_IN_FLIGHT_MAX: usize = 256 * 1024 * 1024;
 
-/// The part of that memory which all requests above [`STREAM_BYTES_IN_FLIGHT_MAX`] may reserve together, in percent.
-pub const LARGE_REQUESTS_PERCENT_MAX: usize = 90;
-
 /// Batches of more bytes are checked, searched or decompressed in the [`CpuPool`](crate::CpuPool) instead of the
 /// threads that serve requests.
 pub(crate) const INLINE_BYTES_MAX: usize = 64 * 1024;

@@ -12,18 +12,16 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use crate::access::Principal;
-use crate::limits::{LARGE_REQUESTS_PERCENT_MAX, STREAM_BYTES_IN_FLIGHT_MAX};
+use crate::limits::STREAM_BYTES_IN_FLIGHT_MAX;
 
 /// Memory that clients share, for requests that are arriving or not yet answered. A clone is another handle.
 ///
 /// Memory is reserved for a whole request when its first bytes arrive, so that requests never wait for each other with
 /// half of what they need. Only a gRPC request with many records that are not encoded as a batch reserves more while it
-/// arrives, because their number is not known before. Two limits keep a few requests from stopping all others:
+/// arrives, because their number is not known before.
 ///
-/// - One client may reserve at most half of the memory. It may announce large requests without sending them, or its
-///   batches may wait for a partition without a leader.
-/// - All large requests together leave a part of it. Requests get their memory in order, so that small ones would
-///   otherwise wait behind a few large ones on slow connections. One client alone cannot reach this limit.
+/// One client may reserve at most half of the memory, so that it cannot stop all others. It may announce large requests
+/// without sending them, or its batches may wait for a partition without a leader.
 #[derive(Clone, Debug)]
 pub struct MemoryBudget(Arc<Shared>);
 
@@ -33,8 +31,6 @@ struct Shared {
     /// The bytes that one client may reserve.
     share_bytes: usize,
     free: Arc<Semaphore>,
-    /// Large requests have to reserve their memory here too.
-    free_for_large: Arc<Semaphore>,
     clients: Mutex<Clients>,
 }
 
@@ -81,7 +77,6 @@ pub struct ReceiveLimit {
 #[derive(Debug)]
 pub struct MemoryPermit {
     of_client: Option<OwnedSemaphorePermit>,
-    for_large: Option<OwnedSemaphorePermit>,
     of_node: Option<OwnedSemaphorePermit>,
     _receive_timer: Option<ReceiveTimer>,
 }
@@ -115,16 +110,12 @@ impl Drop for ReceiveTimer {
 impl MemoryPermit {
     /// The permit of a large piece for which no memory is reserved. A stream has one such piece at a time.
     pub(crate) fn of_stream(permit: OwnedSemaphorePermit) -> Self {
-        Self { of_client: Some(permit), for_large: None, of_node: None, _receive_timer: None }
+        Self { of_client: Some(permit), of_node: None, _receive_timer: None }
     }
 
     /// Adds memory that was reserved later for the same request.
     pub fn merge(&mut self, other: Self) {
-        for (permit, other) in [
-            (&mut self.of_client, other.of_client),
-            (&mut self.for_large, other.for_large),
-            (&mut self.of_node, other.of_node),
-        ] {
+        for (permit, other) in [(&mut self.of_client, other.of_client), (&mut self.of_node, other.of_node)] {
             match (permit, other) {
                 (Some(permit), Some(other)) => permit.merge(other),
                 (permit, other) => *permit = permit.take().or(other),
@@ -134,7 +125,7 @@ impl MemoryPermit {
 
     /// Releases what exceeds this many bytes.
     pub fn shrink(&mut self, bytes: usize) {
-        for permit in [&mut self.of_client, &mut self.for_large, &mut self.of_node].into_iter().flatten() {
+        for permit in [&mut self.of_client, &mut self.of_node].into_iter().flatten() {
             drop(permit.split(permit.num_permits().saturating_sub(bytes)));
         }
     }
@@ -164,12 +155,10 @@ impl MemoryBudget {
         let bytes = bytes.min(u32::MAX as usize);
         // A small budget is shared without limits, because a single request may need all of it.
         let share_bytes = (bytes / 2).max(STREAM_BYTES_IN_FLIGHT_MAX).min(bytes);
-        let large_bytes = (bytes / 100 * LARGE_REQUESTS_PERCENT_MAX).max(share_bytes);
         Self(Arc::new(Shared {
             bytes,
             share_bytes,
             free: Arc::new(Semaphore::new(bytes)),
-            free_for_large: Arc::new(Semaphore::new(large_bytes)),
             clients: Mutex::default(),
         }))
     }
@@ -228,13 +217,9 @@ impl ClientBudget {
         // In this order, a request that waits for others of its client does not keep memory from other clients. The
         // semaphores are never closed.
         let of_client = Arc::clone(&self.free).acquire_many_owned(bytes).await.ok();
-        let for_large = match is_large(bytes) {
-            true => Arc::clone(&self.node.free_for_large).acquire_many_owned(bytes).await.ok(),
-            false => None,
-        };
         let of_node = Arc::clone(&self.node.free).acquire_many_owned(bytes).await.ok();
         let receive_timer = self.receive_limit.as_ref().map(|limit| limit.start(self));
-        MemoryPermit { of_client, for_large, of_node, _receive_timer: receive_timer }
+        MemoryPermit { of_client, of_node, _receive_timer: receive_timer }
     }
 
     /// Reserves memory for a request or response, if there is enough.
@@ -243,10 +228,9 @@ impl ClientBudget {
         let bytes = self.permits(bytes);
         let take = |free: &Arc<Semaphore>| Arc::clone(free).try_acquire_many_owned(bytes).ok();
         let of_client = Some(take(&self.free)?);
-        let for_large = if is_large(bytes) { Some(take(&self.node.free_for_large)?) } else { None };
         let of_node = Some(take(&self.node.free)?);
         let receive_timer = self.receive_limit.as_ref().map(|limit| limit.start(self));
-        Some(MemoryPermit { of_client, for_large, of_node, _receive_timer: receive_timer })
+        Some(MemoryPermit { of_client, of_node, _receive_timer: receive_timer })
     }
 
     /// Whether at least half of the memory is free. Requests that can do with less should leave the rest to others.
@@ -260,11 +244,6 @@ impl ClientBudget {
     fn permits(&self, bytes: usize) -> u32 {
         u32::try_from(bytes.min(self.node.share_bytes)).unwrap_or(u32::MAX)
     }
-}
-
-/// Whether a request needs permits of [`Shared::free_for_large`]. Only Kafka clients send such requests.
-fn is_large(bytes: u32) -> bool {
-    bytes as usize > STREAM_BYTES_IN_FLIGHT_MAX
 }
 
 #[cfg(test)]
@@ -309,27 +288,6 @@ mod tests {
         drop(others);
         drop(held);
         drop(waiting.await);
-        assert_eq!(budget.used_bytes(), 0);
-    }
-
-    #[test]
-    fn large_requests_leave_memory_for_small_ones() {
-        let budget = MemoryBudget::new(256 * MIB);
-        let mut arriving = Vec::new();
-        let mut waiting = Vec::new();
-        for number in 1..=3 {
-            let client = client(&budget, number);
-            let mut reserving = Box::pin(async move { client.reserve(100 * MIB).await });
-            match (&mut reserving).now_or_never() {
-                Some(permit) => arriving.push(permit),
-                None => waiting.push(reserving),
-            }
-        }
-        assert!(client(&budget, 4).try_reserve(32 * MIB).is_some());
-        drop(arriving);
-        for reserving in waiting {
-            assert!(reserving.now_or_never().is_some(), "a large request gets its turn");
-        }
         assert_eq!(budget.used_bytes(), 0);
     }
 

@@ -3,9 +3,7 @@
 use std::time::Duration;
 
 use varve_api::limits::{CONSUME_BYTES_MAX, MESSAGE_BYTES_MAX};
-use varve_broker::limits::{
-    LARGE_REQUESTS_PERCENT_MAX, PRODUCE_BYTES_IN_FLIGHT_MAX, STREAM_PIECE_BYTES_SMALL,
-};
+use varve_broker::limits::{PRODUCE_BYTES_IN_FLIGHT_MAX, STREAM_PIECE_BYTES_SMALL};
 use varve_types::BATCH_BYTES_MAX;
 
 pub use varve_api::limits::GROUP_REQUEST_BYTES_MAX;
@@ -51,10 +49,7 @@ pub const PRODUCE_ITEMS_MAX: usize = 250_000;
 pub const KAFKA_PRODUCE_BYTES_MAX: usize = 100 * 1024 * 1024;
 
 // One client can reserve half of the memory for produce requests, which leaves enough for any request of another one.
-const _: () = assert!(
-    KAFKA_PRODUCE_BYTES_MAX + PRODUCE_BYTES_IN_FLIGHT_MAX / 2
-        <= PRODUCE_BYTES_IN_FLIGHT_MAX / 100 * LARGE_REQUESTS_PERCENT_MAX
-);
+const _: () = assert!(KAFKA_PRODUCE_BYTES_MAX <= PRODUCE_BYTES_IN_FLIGHT_MAX / 2);
 
 /// Largest request of a Kafka client, except for produce requests, in bytes: the leader of a consumer group sends the
 /// assignment of all members.
