@@ -16,7 +16,7 @@ use crate::access::{Principal, RequestContext};
 use crate::broker::Broker;
 use crate::cluster::{JoinedCluster, NodeRegistration, hand_over};
 use crate::error::{group_error, metadata_error, node_not_found, timed_out, unexpected_response};
-use crate::fetch::refresh_high_watermark;
+use crate::fetch::barrier_before_refusal;
 use crate::forward::{PeerRequest, ReplicaReport, ReplicaSize};
 use crate::limits::{CHANGE_TIMEOUT, REPORT_TIMEOUT, TRANSFER_TIMEOUT};
 use crate::local_topics::{Replica, Topic, TopicPartition};
@@ -78,7 +78,7 @@ impl Broker {
         before: Offset,
     ) -> Result<Offset, ApiError> {
         if before > replica.progress().high_watermark {
-            let refreshed = refresh_high_watermark(replica).await;
+            let refreshed = barrier_before_refusal(replica).await;
             refreshed.map_err(|error| target.read_error(error))?;
         }
         let Progress { log_start_offset, high_watermark, .. } = replica.progress();
@@ -129,7 +129,7 @@ impl Broker {
     /// Makes a replica the preferred leader of its partition. Otherwise, it would soon lose the leadership again.
     async fn prefer_leader(&self, partition: PartitionId, leader: NodeId) -> Result<(), ApiError> {
         // The replicas may have changed a moment ago.
-        self.topics.catch_up().await?;
+        self.topics.barrier().await?;
         let state = self.view.state();
         let Some(placement) = state.placement(partition) else { return Ok(()) };
         let mut replicas = placement.replicas.clone();

@@ -10,7 +10,7 @@ pub use local_replica::find_by_create_time;
 pub use memory::ReadMemory;
 pub use stream::StreamEvent;
 
-pub(crate) use local_replica::{append_time, begin_read, log_end, refresh_high_watermark, tail};
+pub(crate) use local_replica::{append_time, barrier_before_refusal, begin_read, log_end, tail};
 
 use std::collections::VecDeque;
 use std::iter::Peekable;
@@ -26,7 +26,7 @@ use varve_types::{
     ApiError, Batch, BatchError, Compression, Limits, NodeId, Offset, OwnedRecords, Reason, Record, Timestamp,
 };
 
-use self::local_replica::wait_until_current;
+use self::local_replica::barrier;
 use crate::access::{Permission, RequestContext};
 use crate::broker::Broker;
 use crate::cpu_pool::Effort;
@@ -363,7 +363,7 @@ impl Broker {
     ) -> Result<Progress, ApiError> {
         match Router::new(self, ctx, target).replica_to_read().await? {
             Route::Local(replica) => {
-                wait_until_current(target, &replica, consistency).await?;
+                barrier(target, &replica, consistency).await?;
                 Ok(replica.progress())
             }
             Route::Remote(node) => Err(target.read_error(ReadError::NotLeader { leader: Some(node) })),

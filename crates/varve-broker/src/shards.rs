@@ -352,7 +352,7 @@ impl<S: ShardMachine> ShardLog<S> {
     /// # Errors
     /// `NO_LEADER`.
     pub(crate) async fn barrier(&self) -> Result<(), ApiError> {
-        self.commands.linearize().boxed().await.map_err(|_| no_shard_leader::<S>())
+        self.commands.barrier().boxed().await.map_err(|_| no_shard_leader::<S>())
     }
 }
 

@@ -85,7 +85,7 @@ impl<S: StateMachine> Debug for CommandLog<S> {
 
 impl<S: StateMachine> CommandLog<S> {
     /// Opens the log, or creates it, and joins its group like [`Partition::join`](crate::Partition::join). Until
-    /// [`CommandLog::ready`] returns, the state is that of the newest snapshot, or `initial`.
+    /// [`CommandLog::barrier_with_retries`] returns, the state is that of the newest snapshot, or `initial`.
     ///
     /// # Errors
     /// If its files cannot be read or written, or are damaged.
@@ -157,13 +157,13 @@ impl<S: StateMachine> CommandLog<S> {
         &self.partition
     }
 
-    /// Like [`CommandLog::linearize`], but retries until a leader responds, so the caller sets a timeout.
+    /// Like [`CommandLog::barrier`], but retries until a leader responds, so the caller sets a timeout.
     ///
     /// # Errors
     /// If the replica has stopped.
-    pub async fn ready(&self) -> Result<(), RaftGroupError> {
+    pub async fn barrier_with_retries(&self) -> Result<(), RaftGroupError> {
         loop {
-            match self.linearize().await {
+            match self.barrier().await {
                 // Each attempt has already waited for a leader.
                 Err(RaftGroupError::NotLeader { .. }) => tokio::task::yield_now().await,
                 outcome => return outcome,
@@ -176,8 +176,8 @@ impl<S: StateMachine> CommandLog<S> {
     ///
     /// # Errors
     /// If no leader responds.
-    pub async fn linearize(&self) -> Result<(), RaftGroupError> {
-        self.group.linearize().await
+    pub async fn barrier(&self) -> Result<(), RaftGroupError> {
+        self.group.barrier().await
     }
 
     /// Whether this node leads, and the state includes all commands that were committed before its election. After a

@@ -202,7 +202,7 @@ impl Partition {
             self.shared.is_recovered.store(true, Ordering::Release);
         }
         while !self.shared.is_recovered.load(Ordering::Acquire) {
-            match group.linearize().await {
+            match group.barrier().await {
                 Ok(()) => self.shared.is_recovered.store(true, Ordering::Release),
                 Err(RaftGroupError::NotLeader { .. }) => tokio::time::sleep(RECOVERY_PAUSE).await,
                 Err(_) => return Err(ReadError::ShuttingDown),
@@ -270,7 +270,7 @@ impl Partition {
                 return Err(ReadError::NotLeader { leader: None });
             }
             (Consistency::Linearizable, Replica::Member(group)) => {
-                group.linearize().await.map_err(|error| match error {
+                group.barrier().await.map_err(|error| match error {
                     RaftGroupError::NotLeader { leader } => ReadError::NotLeader { leader },
                     // A damaged replica has left its group.
                     _ if self.log().damage().is_some() => ReadError::NotLeader { leader: None },

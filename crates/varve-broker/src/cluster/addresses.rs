@@ -59,7 +59,8 @@ impl AddressBook {
 
     /// Follows metadata and gossip, and keeps the addresses in the data directory. Never returns while the node runs.
     ///
-    /// `caught_up` returns once the metadata are current. After a start, they are first those of the last snapshot.
+    /// `metadata_barrier` returns once the metadata are current. After a start, they are first those of the last
+    /// snapshot.
     pub(crate) async fn run(
         self,
         env: Env,
@@ -67,9 +68,9 @@ impl AddressBook {
         identity: NodeIdentity,
         members: GossipMembers,
         mut metadata: watch::Receiver<Arc<MetadataState>>,
-        caught_up: impl Future<Output = ()>,
+        metadata_barrier: impl Future<Output = ()>,
     ) {
-        let mut caught_up = pin!(caught_up);
+        let mut metadata_barrier = pin!(metadata_barrier);
         let mut is_current = false;
         let mut member_changes = members.changes();
         // The remembered addresses are those in the data directory.
@@ -90,7 +91,7 @@ impl AddressBook {
                 tokio::time::sleep(WRITE_PAUSE).await;
             }
             tokio::select! {
-                () = &mut caught_up, if !is_current => is_current = true,
+                () = &mut metadata_barrier, if !is_current => is_current = true,
                 changed = metadata.changed() => if changed.is_err() { return },
                 () = next_change(&mut member_changes) => {}
                 () = tokio::time::sleep(RETRY_PAUSE), if self.peers(identity.node_id) != written => {}
@@ -159,8 +160,8 @@ mod tests {
         let (_sender, metadata) = watch::channel(Arc::new(metadata));
         let members = GossipMembers::new(None, "host:1".to_owned());
         let book = AddressBook::new(peers);
-        let caught_up = std::future::ready(());
-        tokio::spawn(book.run(env, storage.clone(), identity, members, metadata, caught_up));
+        let metadata_barrier = std::future::ready(());
+        tokio::spawn(book.run(env, storage.clone(), identity, members, metadata, metadata_barrier));
         let forgotten = async || NodeFile::decode(&storage.node_file()?)?.peers.is_empty().then_some(());
         until("the data directory has no address of the removed node", forgotten).await;
     }
@@ -191,12 +192,12 @@ mod tests {
         let addr = |id: u64| format!("host:{id}");
         let peer = |id| KnownPeer { id: NodeId::new(id), rpc_addr: addr(id), gossip_addr: String::new() };
         let book = AddressBook::new(vec![peer(2), peer(4)]);
-        let (caught_up, has_caught_up) = oneshot::channel::<()>();
-        let has_caught_up = async { drop(has_caught_up.await) };
-        tokio::spawn(book.clone().run(env, storage, identity, members, metadata, has_caught_up));
+        let (pass_barrier, passed) = oneshot::channel::<()>();
+        let metadata_barrier = async { drop(passed.await) };
+        tokio::spawn(book.clone().run(env, storage, identity, members, metadata, metadata_barrier));
         until("the metadata are read", async || book.rpc_addr(NodeId::new(3))).await;
         assert_eq!([2, 4].map(|id| book.rpc_addr(NodeId::new(id))), [2, 4].map(|id| Some(addr(id))));
-        caught_up.send(()).unwrap();
+        pass_barrier.send(()).unwrap();
         let is_gone = async || book.rpc_addr(NodeId::new(4)).is_none().then_some(());
         until("node 4 is removed, because current metadata do not have it", is_gone).await;
         assert_ne!(book.rpc_addr(NodeId::new(2)), Some(addr(2)));

@@ -49,13 +49,13 @@ const FULL_DISK_TIME_MIN: Duration = Duration::from_secs(30);
 /// replaced. Never returns.
 pub async fn run(view: ClusterView, env: Env, storage: Storage, replacement_delay: Duration) {
     let ClusterView { identity, metadata, gossip, addresses } = view.clone();
-    let caught_up = async {
+    let metadata_barrier = async {
         // Only fails when the replica stops. The node then ends.
-        if metadata.ready().await.is_err() {
+        if metadata.barrier_with_retries().await.is_err() {
             std::future::pending::<()>().await;
         }
     };
-    let addresses = addresses.run(env, storage, identity, gossip, metadata.follow(), caught_up);
+    let addresses = addresses.run(env, storage, identity, gossip, metadata.follow(), metadata_barrier);
     tokio::join!(
         announce(view.clone()),
         log_other_clusters(view.clone()),

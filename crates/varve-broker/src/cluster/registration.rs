@@ -197,7 +197,7 @@ pub async fn register(
 }
 
 async fn attempt(view: &ClusterView, client: &dyn ClusterClient, this: &NodeRegistration) -> Attempt {
-    let current = timeout(CONTROLLER_TIMEOUT, view.metadata.linearize()).await;
+    let current = timeout(CONTROLLER_TIMEOUT, view.metadata.barrier()).await;
     // Even without the latest metadata: the leader may send them to the other server.
     if let Some(addr) = find_registered_copy(view, client).await {
         return Attempt::Removed(Removal::InUse(addr));
@@ -280,7 +280,7 @@ pub async fn wait_for_removal(view: &ClusterView, client: &dyn ClusterClient) ->
         }
         // A node that was removed, or whose place a copy has taken, receives no more metadata. If it leads the
         // controller with others that were removed, it receives no answers from the rest of the cluster.
-        let current = timeout(CHECK_INTERVAL, view.metadata.linearize()).await;
+        let current = timeout(CHECK_INTERVAL, view.metadata.barrier()).await;
         if matches!(current, Ok(Ok(()))) && !is_ignored(view) {
             continue;
         }

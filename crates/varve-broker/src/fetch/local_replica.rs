@@ -15,14 +15,14 @@ use crate::limits::FRESHNESS_TIMEOUT;
 use crate::local_topics::TopicPartition;
 
 /// Longest time that a replica waits for the leader, to learn how far the log is committed.
-const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
+const BARRIER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The end of the log, if this node leads the partition.
 pub(crate) async fn log_end(peers: &Peers, replica: &Partition) -> Option<LogEnd> {
     // The time is read first, so that the log already contains all records with an earlier one.
     let time = peers.append_time();
-    let barrier = timeout(CATCH_UP_TIMEOUT, replica.barrier(Consistency::Linearizable)).await;
-    let is_leader = matches!(barrier, Ok(Ok(_))) && replica.progress().leader == Some(peers.node());
+    let passed = timeout(BARRIER_TIMEOUT, replica.barrier(Consistency::Linearizable)).await;
+    let is_leader = matches!(passed, Ok(Ok(_))) && replica.progress().leader == Some(peers.node());
     is_leader.then(|| LogEnd { next_offset: replica.status().next_offset, time })
 }
 
@@ -54,7 +54,7 @@ async fn find_start(replica: &Partition, start: &ReadStart) -> Result<Offset, Re
             if start.out_of_range == OutOfRange::Wait && offset < Offset::MAX {
                 return Ok(offset);
             }
-            refresh_high_watermark(replica).await?;
+            barrier_before_refusal(replica).await?;
         }
         if start.out_of_range == OutOfRange::RefuseTail && is_beyond_tail() {
             let LogRange { log_start_offset, high_watermark } = LogRange::of(replica);
@@ -71,8 +71,8 @@ async fn find_start(replica: &Partition, start: &ReadStart) -> Result<Offset, Re
 /// # Errors
 /// `Damaged` if the replica is damaged and has left its group: it will never learn more from a leader.
 /// `NotLeader` if no leader confirms it in time.
-pub(crate) async fn refresh_high_watermark(replica: &Partition) -> Result<(), ReadError> {
-    if let Ok(Ok(_)) = timeout(CATCH_UP_TIMEOUT, replica.barrier(Consistency::Linearizable)).await {
+pub(crate) async fn barrier_before_refusal(replica: &Partition) -> Result<(), ReadError> {
+    if let Ok(Ok(_)) = timeout(BARRIER_TIMEOUT, replica.barrier(Consistency::Linearizable)).await {
         return Ok(());
     }
     let damage = replica.damage().filter(|_| !replica.participates());
@@ -80,14 +80,14 @@ pub(crate) async fn refresh_high_watermark(replica: &Partition) -> Result<(), Re
 }
 
 /// Returns once the replica is as current as `consistency` demands.
-pub(super) async fn wait_until_current(
+pub(super) async fn barrier(
     target: &TopicPartition,
     replica: &Partition,
     consistency: Consistency,
 ) -> Result<(), ApiError> {
-    let barrier = timeout(FRESHNESS_TIMEOUT, replica.barrier(consistency)).await;
-    let barrier = barrier.map_err(|_| timed_out(target, FRESHNESS_TIMEOUT))?;
-    barrier.map(drop).map_err(|error| target.read_error(error))
+    let passed = timeout(FRESHNESS_TIMEOUT, replica.barrier(consistency)).await;
+    let passed = passed.map_err(|_| timed_out(target, FRESHNESS_TIMEOUT))?;
+    passed.map(drop).map_err(|error| target.read_error(error))
 }
 
 /// Finds a record of this node's replica by its create time: the first one with `time` or a later one, or without
@@ -106,7 +106,7 @@ pub async fn find_by_create_time(
     // A new leader learns that the last records are committed only when its own first entry is. Without them, the
     // search may find nothing, and Kafka's consumers then begin at the end of the log.
     if replica.participates() {
-        wait_until_current(target, replica, Consistency::Linearizable).await?;
+        barrier(target, replica, Consistency::Linearizable).await?;
     }
     let replica = replica.clone();
     let search = move || match time {
@@ -123,7 +123,7 @@ pub(crate) async fn tail(
     replica: &Partition,
     consistency: Consistency,
 ) -> Result<Tail, ApiError> {
-    wait_until_current(target, replica, consistency).await?;
+    barrier(target, replica, consistency).await?;
     let Progress { log_start_offset, high_watermark, term, .. } = replica.progress();
     let mut log_start_time = None;
     let mut last_append_time = None;

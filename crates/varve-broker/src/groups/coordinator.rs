@@ -371,7 +371,7 @@ impl Broker {
         if found.len() == items.len() {
             return Ok(found);
         }
-        self.topics.catch_up().await?;
+        self.topics.barrier().await?;
         Ok(items.iter().filter_map(find).collect())
     }
 }

@@ -370,7 +370,7 @@ impl ReplicaStore {
     /// meanwhile, so that the group relies on what the replica acknowledged before it was stopped.
     async fn is_placed_here(&self, id: PartitionId) -> bool {
         // Only fails when the node stops.
-        let is_current = self.view.metadata.ready().await.is_ok();
+        let is_current = self.view.metadata.barrier_with_retries().await.is_ok();
         let state = self.view.state();
         !is_current || state.placement(id).is_some_and(|placement| placement.hosts(self.view.this()))
     }

@@ -138,7 +138,7 @@ impl Topics {
             return Ok(topic);
         }
         let name = TopicName::new(name)?;
-        self.catch_up().await?;
+        self.barrier().await?;
         self.known(name.as_str()).ok_or_else(|| not_found(&name, self.defaults.auto_create))
     }
 
@@ -156,7 +156,7 @@ impl Topics {
             return Ok(topic);
         }
         // The caller may know a newer topic than this node.
-        self.catch_up().await?;
+        self.barrier().await?;
         let topic = self.get(name).await?;
         if topic.id == id { Ok(topic) } else { Err(recreated(&topic)) }
     }
@@ -268,13 +268,14 @@ impl Topics {
         in_time.unwrap_or_else(|_| Err(timed_out("the change", CHANGE_TIMEOUT)))
     }
 
-    /// Waits until this node has published everything that was committed when this was called.
+    /// The read barrier of the metadata: waits until this node has published everything that was committed when this
+    /// was called.
     ///
     /// # Errors
     /// If the controller has no leader.
-    pub async fn catch_up(&self) -> Result<(), ApiError> {
+    pub async fn barrier(&self) -> Result<(), ApiError> {
         let read = async {
-            self.view.metadata.linearize().boxed().await.map_err(|_| no_controller())?;
+            self.view.metadata.barrier().boxed().await.map_err(|_| no_controller())?;
             self.wait_until_published().await
         };
         self.reads.run_within(METADATA_TIMEOUT, read).await.unwrap_or_else(|| Err(no_controller()))

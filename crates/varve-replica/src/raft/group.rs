@@ -407,7 +407,7 @@ impl RaftGroup {
     }
 
     /// Whether this replica leads and has applied an entry of its term, and therefore all entries that were committed
-    /// before its election. Unlike [`RaftGroup::linearize`], this needs no answer from openraft, which is blocked while the
+    /// before its election. Unlike [`RaftGroup::barrier`], this needs no answer from openraft, which is blocked while the
     /// disk is full.
     pub(crate) fn has_applied_entry_as_leader(&self) -> bool {
         let applied = self.applied.borrow().last;

@@ -27,7 +27,7 @@ impl RaftGroup {
     ///
     /// # Errors
     /// If no leader is known, or it does not respond.
-    pub(crate) fn linearize(&self) -> BoxFuture<'_, Result<(), RaftGroupError>> {
+    pub(crate) fn barrier(&self) -> BoxFuture<'_, Result<(), RaftGroupError>> {
         async move { wait_for_read_index(self.state().subscribe(), || self.read_index()).await }.boxed()
     }
 

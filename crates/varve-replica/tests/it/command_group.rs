@@ -101,7 +101,7 @@ async fn every_replica_applies_all_commands() {
     assert_eq!(nodes.add(3).await, Err("3 is odd".to_owned()));
     assert_eq!(nodes.add(4).await, Ok(6));
     for node in nodes.nodes.values() {
-        within(node.log.linearize()).await.unwrap();
+        within(node.log.barrier()).await.unwrap();
         assert_eq!(node.log.state().0, 6);
     }
     let leader = nodes.leader().await;
@@ -221,7 +221,7 @@ async fn a_log_is_ready_once_it_has_applied_all_committed_commands() {
         }
         changes
     });
-    within(log.ready()).await.unwrap();
+    within(log.barrier_with_retries()).await.unwrap();
     assert_eq!(log.state().0, 600);
     let changes = within(counting).await.unwrap();
     assert!(changes <= 30, "the state was published {changes} times");
@@ -232,7 +232,7 @@ async fn a_stopped_log_is_never_ready() {
     let nodes = Nodes::new(3).await;
     let node = &nodes.nodes[&NodeId::new(1)];
     within(node.log.stop()).await;
-    assert!(matches!(within(node.log.ready()).await, Err(RaftGroupError::Stopped)));
+    assert!(matches!(within(node.log.barrier_with_retries()).await, Err(RaftGroupError::Stopped)));
     let proposed = within(node.log.propose(2)).await;
     assert!(matches!(proposed, Err(ProduceError::ShuttingDown)), "{proposed:?}");
 }

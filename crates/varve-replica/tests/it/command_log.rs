@@ -70,7 +70,7 @@ async fn open(fixture: &Fixture) -> CommandLog<Sum> {
         CommandLogSettings::default(),
     );
     let log = within(joined).await.unwrap();
-    within(log.ready()).await.unwrap();
+    within(log.barrier_with_retries()).await.unwrap();
     log
 }
 

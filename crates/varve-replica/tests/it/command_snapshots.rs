@@ -111,7 +111,7 @@ async fn a_restart_continues_from_the_snapshot() {
     let disk = node.crash(CrashMode::SyncedOnly).await;
     let node = start(&network, FIRST, disk).await;
     assert!(node.log.state().0 > 0, "the initial state is that of the snapshot");
-    within(node.log.ready()).await.unwrap();
+    within(node.log.barrier_with_retries()).await.unwrap();
     assert_eq!(node.log.state().0, sum);
     assert_eq!(node.add(2).await, Some(sum + 2));
 }
@@ -123,12 +123,12 @@ async fn a_new_member_installs_the_snapshot_and_later_commands() {
     let learner = NodeId::new(2);
     let new = start(&network, learner, FaultyDisk::new(2)).await;
     within(node.log.partition().add_learner(learner)).await.unwrap();
-    within(new.log.ready()).await.unwrap();
+    within(new.log.barrier_with_retries()).await.unwrap();
     assert_eq!(new.log.state().0, sum);
     assert_eq!(new.add(4).await, Some(sum + 4), "the new member can propose");
     let disk = new.crash(CrashMode::SyncedOnly).await;
     let new = start(&network, learner, disk).await;
-    within(new.log.ready()).await.unwrap();
+    within(new.log.barrier_with_retries()).await.unwrap();
     assert_eq!(new.log.state().0, sum + 4);
     within(node.log.partition().change_voters(&BTreeSet::from([FIRST, learner]))).await.unwrap();
     assert_eq!(new.add(4).await, Some(sum + 8));
@@ -172,7 +172,7 @@ async fn a_member_with_a_full_disk_installs_the_snapshot_once_there_is_space() {
     .await;
     new.disk.set_free_bytes(None);
     within(adding).await.unwrap().unwrap();
-    within(new.log.ready()).await.unwrap();
+    within(new.log.barrier_with_retries()).await.unwrap();
     assert_eq!(new.log.state().0, sum);
 }
 
@@ -187,7 +187,7 @@ async fn a_damaged_snapshot_is_rebuilt_only_if_the_log_has_all_commands() {
     let disk = node.crash(CrashMode::SyncedOnly).await;
     disk.flip(Path::new(SNAPSHOT), 40, 1).unwrap();
     let node = start(&network, FIRST, disk).await;
-    within(node.log.ready()).await.unwrap();
+    within(node.log.barrier_with_retries()).await.unwrap();
     assert_eq!(node.log.state().0, 10);
 
     let (node, _) = start_purged(&network).await;
@@ -309,7 +309,7 @@ async fn a_slow_member_does_not_keep_the_leader_from_deleting_commands() {
         permits.add_permits(1);
         if node.log.partition().status().size_bytes < round * 5 * COMMAND_BYTES {
             permits.add_permits(1000);
-            within(member.log.ready()).await.unwrap();
+            within(member.log.barrier_with_retries()).await.unwrap();
             assert_eq!(member.log.state().0, sum);
             return;
         }
@@ -346,7 +346,7 @@ async fn no_acknowledged_command_is_lost_in_a_power_cut() {
         let (acknowledged, proposed) = write_history(&node).await;
         let disk = node.crash(mode).await;
         let node = start(&network, FIRST, disk).await;
-        within(node.log.ready()).await.unwrap();
+        within(node.log.barrier_with_retries()).await.unwrap();
         let found = node.log.state().0;
         assert!(
             (acknowledged..=proposed).contains(&found),
@@ -380,7 +380,7 @@ async fn an_interrupted_snapshot_installation_is_completed() {
         let disk = new.crash(mode).await;
         let new = start(&network, node, disk).await;
         within(adding).await.unwrap().unwrap();
-        within(new.log.ready()).await.unwrap();
+        within(new.log.barrier_with_retries()).await.unwrap();
         assert_eq!(new.log.state().0, sum, "after {steps} steps, {mode:?}");
         within(new.log.stop()).await;
         network.disconnect(node);
@@ -412,6 +412,6 @@ async fn a_replica_without_space_to_complete_a_snapshot_installation_opens_later
     disk.set_free_bytes(None);
     let new = start(&network, learner, disk).await;
     within(adding).await.unwrap().unwrap();
-    within(new.log.ready()).await.unwrap();
+    within(new.log.barrier_with_retries()).await.unwrap();
     assert_eq!(new.log.state().0, sum);
 }

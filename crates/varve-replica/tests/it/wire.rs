@@ -277,7 +277,7 @@ async fn commands_and_snapshots_work_over_sockets() {
     let host = Host::start(4, FaultyDisk::new(4), &addresses).await;
     let log = host.commands(&VOTERS).await;
     within(leading.add_learner(NodeId::new(4))).await.unwrap();
-    within(log.ready()).await.unwrap();
+    within(log.barrier_with_retries()).await.unwrap();
     assert_eq!(log.state().0, sum);
     assert_eq!(within(log.propose(2)).await.unwrap(), Ok(sum + 2));
 }

@@ -225,7 +225,7 @@ async fn learn_topics(call: &Call, ids: Vec<[u8; 16]>) {
     let is_unknown = |id: &[u8; 16]| RequestedTopic::find(call, "", *id).is_err();
     if call.version >= FIRST_VERSION_WITH_TOPIC_IDS && ids.iter().any(is_unknown) {
         // Without the metadata, the answer is `UNKNOWN_TOPIC_ID`, after which clients try again.
-        drop(call.broker().topics.catch_up().await);
+        drop(call.broker().topics.barrier().await);
     }
 }
 

@@ -156,7 +156,7 @@ impl Gate {
         if self.check_id(node)? == IdCheck::Confirmed || matches!(self.caller, Caller::Anonymous { .. }) {
             return Ok(IdCheck::Confirmed);
         }
-        match timeout(time_max, metadata.linearize()).await {
+        match timeout(time_max, metadata.barrier()).await {
             Ok(Ok(())) => match self.check_id(node)? {
                 IdCheck::Confirmed => Ok(IdCheck::Confirmed),
                 IdCheck::Unconfirmed => Err(format!("the cluster has no node {node}")),

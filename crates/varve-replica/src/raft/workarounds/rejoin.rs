@@ -63,14 +63,14 @@ impl RaftGroup {
     /// this node.
     async fn has_caught_up(&self) -> bool {
         let term = self.leadership().borrow().term;
-        if !self.rejoin.accepts_leader(term) || self.linearize().await.is_err() {
+        if !self.rejoin.accepts_leader(term) || self.barrier().await.is_err() {
             return false;
         }
         // A leader that has not noticed the loss of this replica's log still counts its old acknowledgements, and can
         // commit entries above the first read index without a real majority. To reach that index, this replica needed
         // the lost entries again, so the leader has noticed the loss by now. The second read index includes all entries
         // that were committed in this way.
-        if self.linearize().await.is_err() {
+        if self.barrier().await.is_err() {
             return false;
         }
         let applied = self.applied.borrow().last;
