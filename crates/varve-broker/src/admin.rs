@@ -17,7 +17,7 @@ use crate::broker::Broker;
 use crate::cluster::{JoinedCluster, NodeRegistration, hand_over};
 use crate::error::{group_error, metadata_error, node_not_found, timed_out, unexpected_response};
 use crate::fetch::barrier_before_refusal;
-use crate::forward::{PeerRequest, ReplicaReport, ReplicaSize};
+use crate::forward::{BrokerRequest, ReplicaReport, ReplicaSize};
 use crate::limits::{CHANGE_TIMEOUT, REPORT_TIMEOUT, TRANSFER_TIMEOUT};
 use crate::local_topics::{Replica, Topic, TopicPartition};
 use crate::replicas::{serves_clients, transfer_if_fit};
@@ -61,7 +61,7 @@ impl Broker {
                 Route::Local(replica) => self.trim_local(router.target(), &replica, before).await,
                 Route::Remote(node) => {
                     let partition = target.id();
-                    self.forwarder.change(node, &PeerRequest::Trim { partition, before }).await
+                    self.forwarder.change(node, &BrokerRequest::Trim { partition, before }).await
                 }
             };
             match trimmed {
@@ -115,7 +115,7 @@ impl Broker {
         let led = if leader == self.view.this() {
             self.transfer_local(partition, to).await?
         } else {
-            self.forwarder.change(leader, &PeerRequest::TransferLeadership { partition, to }).await?
+            self.forwarder.change(leader, &BrokerRequest::TransferLeadership { partition, to }).await?
         };
         if target.is_some()
             && to.is_some()
@@ -170,7 +170,7 @@ impl Broker {
         if to == self.view.this() {
             return self.recover_local(partition).await;
         }
-        self.forwarder.change(to, &PeerRequest::RecoverPartition { partition }).await
+        self.forwarder.change(to, &BrokerRequest::RecoverPartition { partition }).await
     }
 
     /// The node with the newest intact replica of a partition that has no leader; `None` if there is no intact one.

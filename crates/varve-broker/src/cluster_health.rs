@@ -11,7 +11,7 @@ use varve_types::{ApiError, NodeId, PartitionId, Timestamp};
 
 use crate::access::RequestContext;
 use crate::broker::Broker;
-use crate::forward::PeerRequest;
+use crate::forward::BrokerRequest;
 use crate::groups::ShardUsage;
 use crate::limits::REPORTS_AT_ONCE;
 use crate::local_topics::Replica;
@@ -166,8 +166,9 @@ impl Broker {
     async fn other_reports(&self) -> BTreeMap<NodeId, Result<NodeReport, ApiError>> {
         let others = self.view.alive().into_iter().filter(|node| *node != self.view.this());
         let known = others.filter(|node| self.view.addresses.rpc_addr(*node).is_some());
-        let requests = stream::iter(known)
-            .map(|node| async move { (node, self.forwarder.read_report(node, &PeerRequest::Health).await) });
+        let requests = stream::iter(known).map(|node| async move {
+            (node, self.forwarder.read_report(node, &BrokerRequest::Health).await)
+        });
         requests.buffer_unordered(REPORTS_AT_ONCE).collect().await
     }
 }

@@ -31,7 +31,7 @@ use crate::access::{Permission, RequestContext};
 use crate::broker::Broker;
 use crate::cpu_pool::Effort;
 use crate::error::overloaded;
-use crate::forward::{LogEnd, LogRange, PeerRequest, RemoteReplica};
+use crate::forward::{BrokerRequest, LogEnd, LogRange, RemoteReplica};
 pub use crate::forward::{OutOfRange, ReadStart, Tail};
 use crate::limits::{FRESHNESS_TIMEOUT, READ_MEMORY_TIMEOUT, RECORD_OVERHEAD_BYTES, UNPACKED_BYTES_MAX};
 use crate::local_topics::TopicPartition;
@@ -386,7 +386,7 @@ impl Broker {
                 Route::Local(replica) => return tail(router.target(), &replica, consistency).await,
                 Route::Remote(node) => {
                     let partition = target.id();
-                    let request = PeerRequest::Tail { partition, consistency };
+                    let request = BrokerRequest::Tail { partition, consistency };
                     match self.forwarder.read(node, &request, FRESHNESS_TIMEOUT).await {
                         Ok((tail, _)) => return Ok(tail),
                         Err(error) => router.retry(error).await?,
@@ -433,7 +433,7 @@ impl Broker {
         match leader {
             Route::Local(replica) => log_end(&self.peers, &replica).await,
             Route::Remote(leader) => {
-                let request = PeerRequest::LogEnd { partition };
+                let request = BrokerRequest::LogEnd { partition };
                 self.forwarder.read(leader, &request, FRESHNESS_TIMEOUT).await.ok()?.0
             }
         }

@@ -38,7 +38,7 @@ const FETCH_TIMEOUT: Duration = Duration::from_secs(60);
 /// only its sender and `peer_service` have to know.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum PeerRequest<G = ()> {
+pub(crate) enum BrokerRequest<G = ()> {
     /// Append the batch in the body. The answer is [`Produced`].
     Produce {
         partition: PartitionId,
@@ -121,7 +121,7 @@ pub(crate) struct BeginReadAnswer {
     pub(crate) range: LogRange,
 }
 
-/// The head of the answer to [`PeerRequest::Fetch`]. The body contains the batches.
+/// The head of the answer to [`BrokerRequest::Fetch`]. The body contains the batches.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct FetchAnswer {
     pub(crate) range: LogRange,
@@ -290,7 +290,7 @@ impl Forwarder {
         target: &TopicPartition,
         produce: &Produce,
     ) -> Result<ProduceAnswer, ApiError> {
-        let request: PeerRequest = PeerRequest::Produce {
+        let request: BrokerRequest = BrokerRequest::Produce {
             partition: target.id(),
             expected_offset: produce.expected_offset,
             acks: produce.acks,
@@ -305,7 +305,7 @@ impl Forwarder {
     pub(crate) async fn change<T: DeserializeOwned>(
         &self,
         node: NodeId,
-        request: &PeerRequest,
+        request: &BrokerRequest,
     ) -> Result<T, ApiError> {
         self.change_within(CHANGE_TIMEOUT, node, request).await
     }
@@ -315,7 +315,7 @@ impl Forwarder {
         &self,
         time_max: Duration,
         node: NodeId,
-        request: &PeerRequest<impl Serialize>,
+        request: &BrokerRequest<impl Serialize>,
     ) -> Result<T, ApiError> {
         let call = self.client.call(node.get(), PeerLane::Other, Bytes::from(encode_head(request)).into());
         match timeout(time_max, call).await {
@@ -329,7 +329,7 @@ impl Forwarder {
     pub(crate) async fn read<T: DeserializeOwned>(
         &self,
         node: NodeId,
-        request: &PeerRequest,
+        request: &BrokerRequest,
         time_max: Duration,
     ) -> Result<(T, Bytes), ApiError> {
         self.read_on(PeerLane::Fetch, node, request, time_max).await
@@ -339,7 +339,7 @@ impl Forwarder {
         &self,
         lane: PeerLane,
         node: NodeId,
-        request: &PeerRequest,
+        request: &BrokerRequest,
         time_max: Duration,
     ) -> Result<(T, Bytes), ApiError> {
         let call = self.client.call(node.get(), lane, Bytes::from(encode_head(request)).into());
@@ -355,7 +355,7 @@ impl Forwarder {
     pub(crate) async fn read_report<T: DeserializeOwned>(
         &self,
         node: NodeId,
-        request: &PeerRequest,
+        request: &BrokerRequest,
     ) -> Result<T, ApiError> {
         Ok(self.read_on(PeerLane::Other, node, request, REPORT_TIMEOUT).await?.0)
     }
@@ -364,7 +364,7 @@ impl Forwarder {
     pub(crate) async fn try_read<T: DeserializeOwned>(
         &self,
         node: NodeId,
-        request: &PeerRequest,
+        request: &BrokerRequest,
     ) -> Option<T> {
         self.read_report(node, request).await.ok()
     }
@@ -375,7 +375,7 @@ impl Forwarder {
         node: NodeId,
         partition: PartitionId,
     ) -> Option<ReplicaReport> {
-        let request = PeerRequest::DescribeReplicas { partitions: vec![partition] };
+        let request = BrokerRequest::DescribeReplicas { partitions: vec![partition] };
         self.try_read::<Vec<ReplicaReport>>(node, &request).await?.pop()
     }
 
@@ -390,7 +390,7 @@ impl Forwarder {
             by_node.entry(node).or_default().push(partition);
         }
         let requests = stream::iter(by_node).map(move |(node, partitions)| async move {
-            let request = PeerRequest::DescribeReplicas { partitions: partitions.clone() };
+            let request = BrokerRequest::DescribeReplicas { partitions: partitions.clone() };
             let reports: Vec<ReplicaReport> = self.try_read(node, &request).await.unwrap_or_default();
             (node, partitions.into_iter().zip(reports).collect())
         });
@@ -437,7 +437,7 @@ impl Forwarder {
         start: &ReadStart,
     ) -> Result<(RemoteReplica, Offset), ApiError> {
         let partition = target.id();
-        let request = PeerRequest::BeginRead { partition, start: start.clone() };
+        let request = BrokerRequest::BeginRead { partition, start: start.clone() };
         let (BeginReadAnswer { next, range }, _) =
             self.read(node, &request, FRESHNESS_TIMEOUT + READ_TIMEOUT).await?;
         let forwarder = self.clone();
@@ -544,12 +544,12 @@ fn fetch_request(
     until: Option<Offset>,
     bytes_max: usize,
     wait: Duration,
-) -> PeerRequest {
+) -> BrokerRequest {
     let wait_ms = u64::try_from(wait.as_millis()).unwrap_or(u64::MAX);
-    PeerRequest::Fetch { partition, from, until, bytes_max, wait_ms }
+    BrokerRequest::Fetch { partition, from, until, bytes_max, wait_ms }
 }
 
-/// Decodes the batches of an answer to [`PeerRequest::Fetch`].
+/// Decodes the batches of an answer to [`BrokerRequest::Fetch`].
 fn decode_batches(node: NodeId, head: FetchAnswer, mut body: Bytes) -> Polled {
     if let Some((bytes, append_time)) = head.too_large {
         return Ok((head.range, BoundedRead::TooLarge { bytes, append_time }));
@@ -666,9 +666,9 @@ mod tests {
                 drop(sent.unwrap());
             }
         }
-        let change = PeerRequest::Trim { partition: PartitionId::new(1), before: Offset::new(1) };
+        let change = BrokerRequest::Trim { partition: PartitionId::new(1), before: Offset::new(1) };
         assert!(forwarder.change::<bool>(node, &change).await.unwrap());
-        assert_eq!(forwarder.try_read::<bool>(node, &PeerRequest::Health).await, Some(true));
+        assert_eq!(forwarder.try_read::<bool>(node, &BrokerRequest::Health).await, Some(true));
     }
 
     /// A node that can open this many connections.
@@ -726,15 +726,18 @@ mod tests {
 
     #[test]
     fn messages_survive_a_round_trip() {
-        let request: PeerRequest =
-            PeerRequest::Trim { partition: PartitionId::new(7), before: Offset::new(9) };
+        let request: BrokerRequest =
+            BrokerRequest::Trim { partition: PartitionId::new(7), before: Offset::new(9) };
         let message = [encode_head(&request), b"body".to_vec()].concat();
-        let (decoded, body) = decode::<PeerRequest>(message.clone().into()).unwrap();
-        assert!(matches!(decoded, PeerRequest::Trim { partition, before }
+        let (decoded, body) = decode::<BrokerRequest>(message.clone().into()).unwrap();
+        assert!(matches!(decoded, BrokerRequest::Trim { partition, before }
             if partition == PartitionId::new(7) && before == Offset::new(9)));
         assert_eq!(body.as_ref(), b"body");
         for len in 0..message.len() - 4 {
-            assert!(decode::<PeerRequest>(Bytes::copy_from_slice(&message[..len])).is_none(), "cut at {len}");
+            assert!(
+                decode::<BrokerRequest>(Bytes::copy_from_slice(&message[..len])).is_none(),
+                "cut at {len}"
+            );
         }
     }
 

@@ -17,7 +17,7 @@ use varve_types::{ApiError, Batch, NodeId, Offset, PartitionId, Reason};
 use crate::broker::Broker;
 use crate::fetch::{ReadMemory, begin_read, log_end, tail};
 use crate::forward::{
-    BatchHead, BeginReadAnswer, FetchAnswer, LogRange, PeerRequest, ReadStart, ReplicaReport, decode,
+    BatchHead, BeginReadAnswer, BrokerRequest, FetchAnswer, LogRange, ReadStart, ReplicaReport, decode,
     encode_head,
 };
 use crate::groups::GroupRequest;
@@ -62,7 +62,7 @@ impl PeerHandler for PeerService {
                     let error = ApiError::new(Reason::NoLeader, "the node is starting");
                     return std::future::ready(encode_error(error)).boxed();
                 };
-                let Some((request, body)) = decode::<PeerRequest<GroupRequest>>(request) else {
+                let Some((request, body)) = decode::<BrokerRequest<GroupRequest>>(request) else {
                     tracing::warn!(from, ?lane, "a peer's request is malformed: check its version");
                     let error = ApiError::new(Reason::Internal, "the request is malformed");
                     return std::future::ready(encode_error(error)).boxed();
@@ -101,12 +101,12 @@ fn limit_size(answer: Payload) -> Payload {
 /// polled in that order, and [`Partition::enqueue_in_order`] is the first future that a batch awaits.
 async fn serve(
     broker: &Broker,
-    request: PeerRequest<GroupRequest>,
+    request: BrokerRequest<GroupRequest>,
     body: Bytes,
     budget: &ClientBudget,
 ) -> Result<Payload, ApiError> {
     Ok(match request {
-        PeerRequest::Produce { partition, expected_offset, acks, trace } => {
+        BrokerRequest::Produce { partition, expected_offset, acks, trace } => {
             let (target, replica) = local_replica(broker, partition)?;
             // The frame's checksum covers the batch, and the sender has validated it.
             let batch = Batch::from_trusted(body)
@@ -116,11 +116,11 @@ async fn serve(
             let produce = Produce { batch, expected_offset, acks, accept_unknown_producer: false, trace };
             append(broker, &target, &replica, produce).await?
         }
-        PeerRequest::BeginRead { partition, start } => {
+        BrokerRequest::BeginRead { partition, start } => {
             let (target, replica) = readable_replica(broker, partition).await?;
             start_read(broker, &target, &replica, &start).await?
         }
-        PeerRequest::Fetch { partition, from, until, bytes_max, wait_ms } => {
+        BrokerRequest::Fetch { partition, from, until, bytes_max, wait_ms } => {
             // This node may have been restarted since the read began.
             let (target, replica) = readable_replica(broker, partition).await?;
             // A greater offset has no successor.
@@ -130,35 +130,37 @@ async fn serve(
             }
             fetch(broker, &target, &replica, from, until, bytes_max, budget).await?
         }
-        PeerRequest::LogEnd { partition } => {
+        BrokerRequest::LogEnd { partition } => {
             let (_, replica) = local_replica(broker, partition)?;
             encode_answer(log_end(&broker.peers, &replica).await)
         }
-        PeerRequest::Tail { partition, consistency } => {
+        BrokerRequest::Tail { partition, consistency } => {
             let (target, replica) = readable_replica(broker, partition).await?;
             encode_answer(tail(&target, &replica, consistency).await?)
         }
-        PeerRequest::Trim { partition, before } => {
+        BrokerRequest::Trim { partition, before } => {
             let (target, replica) = local_replica(broker, partition)?;
             check_participation(broker, &target, &replica)?;
             encode_answer(broker.trim_local(&target, &replica, before).await?)
         }
-        PeerRequest::TransferLeadership { partition, to } => {
+        BrokerRequest::TransferLeadership { partition, to } => {
             encode_answer(broker.transfer_local(partition, to).await?)
         }
-        PeerRequest::RecoverPartition { partition } => encode_answer(broker.recover_local(partition).await?),
-        PeerRequest::DescribeReplicas { partitions } => {
+        BrokerRequest::RecoverPartition { partition } => {
+            encode_answer(broker.recover_local(partition).await?)
+        }
+        BrokerRequest::DescribeReplicas { partitions } => {
             let report = |target: TopicPartition| ReplicaReport::of(broker.view.this(), target.replica());
             let reports = partitions.into_iter().map(|id| broker.topics.local.partition(id).map(report));
             encode_answer(reports.map(Option::unwrap_or_default).collect::<Vec<_>>())
         }
-        PeerRequest::CanReach { node } => encode_answer(broker.forwarder.can_reach(node).await),
-        PeerRequest::Group { shard, group, request } => {
+        BrokerRequest::CanReach { node } => encode_answer(broker.forwarder.can_reach(node).await),
+        BrokerRequest::Group { shard, group, request } => {
             let (target, _) = local_replica(broker, shard)?;
             encode_answer(broker.serve_group(&target, &group, request).await?)
         }
-        PeerRequest::Positions { partitions } => encode_answer(broker.positions(partitions).await),
-        PeerRequest::Health => encode_answer(broker.node_report().await),
+        BrokerRequest::Positions { partitions } => encode_answer(broker.positions(partitions).await),
+        BrokerRequest::Health => encode_answer(broker.node_report().await),
     })
 }
 
@@ -348,9 +350,14 @@ mod tests {
     async fn replica_that_has_had_no_leader_serves_no_reads() {
         let cluster = TestCluster::start(1).await;
         let partition = cluster.create_leaderless_topic("events").await.id();
-        let fetch =
-            PeerRequest::Fetch { partition, from: Offset::default(), until: None, bytes_max: 1, wait_ms: 0 };
-        for request in [PeerRequest::Tail { partition, consistency: Consistency::Committed }, fetch] {
+        let fetch = BrokerRequest::Fetch {
+            partition,
+            from: Offset::default(),
+            until: None,
+            bytes_max: 1,
+            wait_ms: 0,
+        };
+        for request in [BrokerRequest::Tail { partition, consistency: Consistency::Committed }, fetch] {
             let served = within(serve(cluster.any(), request, Bytes::new(), &budget())).await;
             assert_eq!(served.err().map(|error| error.reason), Some(Reason::NoLeader));
         }

@@ -24,7 +24,7 @@ use super::types::{MemberAssignment, MemberHeartbeat, NamedPartition, PartitionO
 use crate::access::RequestContext;
 use crate::broker::Broker;
 use crate::error::invalid;
-use crate::forward::PeerRequest;
+use crate::forward::BrokerRequest;
 use crate::limits::{CHANGE_TIMEOUT, GROUP_POLL_MAX, GROUP_REBALANCE_TIMEOUT_MIN};
 use crate::local_topics::{Topic, TopicPartition};
 use crate::shards::shard_of;
@@ -339,7 +339,7 @@ impl Broker {
             GroupRequest::Heartbeat { .. } => GROUP_POLL_MAX + CHANGE_TIMEOUT,
             _ => CHANGE_TIMEOUT,
         };
-        let request = PeerRequest::Group { shard, group: Arc::clone(group), request };
+        let request = BrokerRequest::Group { shard, group: Arc::clone(group), request };
         self.forwarder.change_within(time_max, node, &request).await
     }
 

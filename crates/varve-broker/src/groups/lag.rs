@@ -11,7 +11,7 @@ use varve_types::{NodeId, Offset, PartitionId, Timestamp};
 
 use crate::broker::Broker;
 use crate::fetch::append_time;
-use crate::forward::PeerRequest;
+use crate::forward::BrokerRequest;
 use crate::limits::REPORTS_AT_ONCE;
 use crate::local_topics::{Replica, TopicPartition};
 use crate::route::Route;
@@ -112,7 +112,7 @@ impl Broker {
             let found: Vec<Option<Position>> = if leader == this {
                 self.positions(wanted).boxed().await
             } else {
-                let request = PeerRequest::Positions { partitions: wanted };
+                let request = BrokerRequest::Positions { partitions: wanted };
                 self.forwarder.try_read(leader, &request).await?
             };
             Some(partitions.into_iter().zip(found).collect::<Vec<_>>())
@@ -124,7 +124,7 @@ impl Broker {
         positions
     }
 
-    /// Answers [`PeerRequest::Positions`]: returns a position for each partition, in the same order. `None` for
+    /// Answers [`BrokerRequest::Positions`]: returns a position for each partition, in the same order. `None` for
     /// partitions without an open replica on this node, and for those whose batch is not read in time.
     pub(crate) async fn positions(
         &self,

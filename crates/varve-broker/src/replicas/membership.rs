@@ -13,7 +13,7 @@ use varve_replica::{Partition, Progress, RaftGroupError};
 use varve_types::{NodeId, PartitionId, Term};
 
 use crate::cluster::{ClusterView, next_change};
-use crate::forward::{Forwarder, PeerRequest, ReplicaReport};
+use crate::forward::{BrokerRequest, Forwarder, ReplicaReport};
 use crate::local_topics::{LocalTopics, Replica, ReplicaChanges, has_other_voters};
 
 /// How often the partitions are checked while a change is in progress.
@@ -357,7 +357,7 @@ impl MembershipManager {
                 // A node that cannot open connections would soon lose the leadership again. One that does not serve
                 // clients yet does not answer.
                 None => {
-                    let request = PeerRequest::CanReach { node: self.view.this() };
+                    let request = BrokerRequest::CanReach { node: self.view.this() };
                     self.forwarder.try_read::<bool>(*successor, &request).await == Some(true)
                 }
             };
@@ -422,7 +422,7 @@ fn slowest_new_replica(
 /// Whether a node serves clients. While a node starts, its open replicas already take part in their groups, and after a
 /// crash it can take minutes to open the others. Until then, clients could not reach a leader there.
 pub(crate) async fn serves_clients(forwarder: &Forwarder, node: NodeId) -> bool {
-    let request = PeerRequest::DescribeReplicas { partitions: Vec::new() };
+    let request = BrokerRequest::DescribeReplicas { partitions: Vec::new() };
     forwarder.try_read::<Vec<ReplicaReport>>(node, &request).await.is_some()
 }
 
@@ -680,8 +680,8 @@ mod tests {
 
     impl PeerHandler for OtherNodes {
         fn answer(&self, _: u64, _: PeerLane, request: Bytes) -> BoxFuture<'static, Payload> {
-            let (request, _) = decode::<PeerRequest>(request).unwrap();
-            let answer = if matches!(request, PeerRequest::CanReach { .. }) {
+            let (request, _) = decode::<BrokerRequest>(request).unwrap();
+            let answer = if matches!(request, BrokerRequest::CanReach { .. }) {
                 encode_head(&Ok::<_, ()>(self.can_connect))
             } else {
                 let report = ReplicaReport { has_failed: self.are_damaged, ..ReplicaReport::default() };

@@ -16,7 +16,7 @@ use varve_storage::{LogId, OpenError, PartitionConfig, Storage};
 use varve_types::{NodeId, PartitionId, Term, TopicName};
 
 use crate::cluster::{ClusterView, MetadataState, hand_over};
-use crate::forward::{Forwarder, PeerRequest, ReplicaReport, Tail};
+use crate::forward::{BrokerRequest, Forwarder, ReplicaReport, Tail};
 use crate::limits::DAMAGED_HAND_OVER_TIMEOUT;
 use crate::local_topics::{AnyCommandLog, EffectiveSettings, Replica, has_other_voters};
 
@@ -303,7 +303,7 @@ impl ReplicaStore {
         let this = self.view.this();
         let leader = leader.or_else(|| self.view.leader_hint(id)).filter(|leader| *leader != this);
         let Some(leader) = leader else { return false };
-        let read = PeerRequest::Tail { partition: id, consistency: Consistency::Linearizable };
+        let read = BrokerRequest::Tail { partition: id, consistency: Consistency::Linearizable };
         if self.forwarder.try_read::<Tail>(leader, &read).await.is_none() {
             return false;
         }
