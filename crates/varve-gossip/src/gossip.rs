@@ -458,19 +458,18 @@ fn member(seen: &serf::types::Member<SmolStr, SocketAddr>) -> Member {
 
 /// The status of a member, from its status in serf and its value of [`DEPARTURE_KEY`].
 ///
-/// A member counts as leaving only if it has announced that by the tag. Serf's own message can be about an earlier run:
-/// if this node starts after the member has left, other members report the leave to it with a time that is too late,
-/// and serf then ignores that the member has joined again.
+/// Serf only decides whether the member answers; the tag decides whether it stops or leaves. Serf's own record of a
+/// leave can be about an earlier run: a state exchange reports it with a time that can be later than that of the next
+/// join. Serf then shows the member as leaving while it runs, and as left when it fails.
 fn member_status(in_serf: serf::types::MemberStatus, departure: Option<&str>) -> MemberStatus {
     use serf::types::MemberStatus as SerfStatus;
-    match (in_serf, departure) {
-        (SerfStatus::Left, _) => MemberStatus::Left,
-        (_, Some(STOPPED)) => MemberStatus::Stopped,
-        (SerfStatus::Alive | SerfStatus::Leaving, Some(_)) => MemberStatus::Leaving,
-        (SerfStatus::Alive | SerfStatus::Leaving, None) => MemberStatus::Alive,
-        // Failed, or a state that serf does not use. A member that has announced that it leaves did not fail.
-        (_, Some(_)) => MemberStatus::Left,
-        (_, None) => MemberStatus::Failed,
+    let answers = matches!(in_serf, SerfStatus::Alive | SerfStatus::Leaving);
+    match departure {
+        None if answers => MemberStatus::Alive,
+        None => MemberStatus::Failed,
+        Some(STOPPED) => MemberStatus::Stopped,
+        Some(_) if answers => MemberStatus::Leaving,
+        Some(_) => MemberStatus::Left,
     }
 }
 
@@ -490,16 +489,18 @@ mod tests {
         time::timeout(Duration::from_secs(60), gossip.announce_stop()).await.unwrap();
     }
 
-    /// Otherwise, a node that was decommissioned and added again could stay out of its cluster.
+    /// Otherwise, a node that was decommissioned and added again could stay out of its cluster, or fail unreported.
     #[test]
-    fn member_that_has_returned_is_alive_although_serf_has_an_old_message_that_it_leaves() {
+    fn a_leave_of_an_earlier_run_does_not_change_the_status() {
         use serf::types::MemberStatus as SerfStatus;
         let cases = [
             (SerfStatus::Leaving, None, MemberStatus::Alive),
             (SerfStatus::Leaving, Some(LEFT), MemberStatus::Leaving),
             (SerfStatus::Leaving, Some(STOPPED), MemberStatus::Stopped),
             (SerfStatus::Alive, Some(LEFT), MemberStatus::Leaving),
-            (SerfStatus::Left, None, MemberStatus::Left),
+            (SerfStatus::Left, None, MemberStatus::Failed),
+            (SerfStatus::Left, Some(STOPPED), MemberStatus::Stopped),
+            (SerfStatus::Left, Some(LEFT), MemberStatus::Left),
             (SerfStatus::Failed, Some(LEFT), MemberStatus::Left),
             (SerfStatus::Failed, None, MemberStatus::Failed),
         ];
