@@ -138,7 +138,7 @@ async fn a_node_that_left_can_return() {
 
 /// It restarts immediately, while the others still consider the old address alive and reject the new one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restarted_node_returns_at_another_port() {
+async fn a_restarted_node_returns_at_another_address() {
     let [a, b, c] = three().await;
     let before = c.addr();
     c.shutdown().await;
@@ -191,7 +191,9 @@ async fn a_restarted_node_rejoins_by_its_stored_addresses() {
 /// Joining is retried until another member is found.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_can_start_before_its_seed() {
-    let unused = start("unused", &[]).await;
+    let mut unused = config("unused", &[]);
+    unused.bind_addr = "127.0.0.1:0".parse().unwrap();
+    let unused = Gossip::start(unused).await.unwrap();
     let seed_addr = unused.addr();
     unused.shutdown().await;
     let mut early = config("b", &[]);

@@ -3,6 +3,7 @@
 use std::fmt::{Debug, Write};
 use std::net::SocketAddr;
 use std::sync::LazyLock;
+use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -19,9 +20,22 @@ pub(crate) fn key() -> GossipKey {
     GossipKey::from_bytes(&[7; 32]).unwrap()
 }
 
-/// A node on any port with these seeds.
+/// Port 0 on a loopback address that no other node has. After the node stops, no other socket takes its port: a test
+/// can bind it again, and messages for the stopped node do not reach a node of another test. Outside of Linux there is
+/// only 127.0.0.1.
+fn own_addr() -> SocketAddr {
+    static NEXT: AtomicU16 = AtomicU16::new(1);
+    if !cfg!(target_os = "linux") {
+        return SocketAddr::from(([127, 0, 0, 1], 0));
+    }
+    let [high, low] = NEXT.fetch_add(1, Ordering::Relaxed).to_be_bytes();
+    let process = u8::try_from(1 + std::process::id() % 254).unwrap();
+    SocketAddr::from(([127, process, high, low], 0))
+}
+
+/// A node with its own address and these seeds.
 pub(crate) fn config(name: &str, join: &[SocketAddr]) -> GossipConfig {
-    let mut config = GossipConfig::new(name, "127.0.0.1:0".parse().unwrap(), key());
+    let mut config = GossipConfig::new(name, own_addr(), key());
     config.start_join_addrs = join.iter().map(SocketAddr::to_string).collect();
     config.timing = GossipTiming {
         exchange_interval: Duration::from_secs(1),
