@@ -1,13 +1,8 @@
-//! Metrics and traces of replicas: counters, and how long entries take from stage to stage.
-//!
-//! Measuring entries costs next to nothing while it is switched off. The number of tracked entries is limited; an entry
-//! beyond the limit only lacks its measurements.
+//! Metrics and traces of replicas: counters, and how long a batch takes from stage to stage.
 
-use std::collections::VecDeque;
 use std::fmt;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Instant;
 use varve_env::telemetry::{
     Counter, KeyValue, Stage, Stages, Telemetry, TraceContext, UpDownGauge, catalogue,
 };
@@ -74,10 +69,18 @@ impl fmt::Debug for ReplicaMetrics {
 #[derive(Debug)]
 pub(crate) struct ProposalTimer {
     metrics: Arc<ReplicaMetrics>,
-    pub(crate) since: Instant,
+    since: Instant,
 }
 
 impl ProposalTimer {
+    /// Starts to time the stages of an attempt to append the batch. The first stage has begun with this timer. `None`
+    /// if measurements are off.
+    pub(crate) fn time_stages(&self, trace: Option<TraceContext>) -> Option<Arc<StageTimer>> {
+        let stages = &self.metrics.stages;
+        let stage_began = Mutex::new(self.since);
+        stages.is_on().then(|| Arc::new(StageTimer { stages: stages.clone(), trace, stage_began }))
+    }
+
     /// Records that the batch was committed, or that it has failed.
     pub(crate) fn finish(&self, is_committed: bool) {
         if is_committed {
@@ -94,177 +97,21 @@ impl Drop for ProposalTimer {
     }
 }
 
-/// Maximum number of entries that are tracked between append and commit.
-const TRACKED_ENTRIES_MAX: usize = 8192;
-
-/// The start time and the trace of an entry that is measured.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct EntryTiming {
-    /// When the proposer accepted the entry, or when it arrived from the leader.
-    pub(crate) since: Instant,
-    /// The trace that the entry belongs to, if it is recorded.
-    pub(crate) trace: Option<TraceContext>,
-}
-
-/// A measured entry that is about to be appended.
+/// Times the stages of a batch on the leader, each of which begins when the one before it ends. It travels with the
+/// entry and with the callback for its outcome.
 #[derive(Debug)]
-pub(crate) struct MeasuredEntry {
-    pub(crate) index: u64,
-    /// Whether this node proposed the entry.
-    pub(crate) is_own: bool,
-    pub(crate) timing: Arc<EntryTiming>,
-}
-
-/// An entry that this leader has appended and not applied yet.
-#[derive(Debug)]
-struct TrackedEntry {
-    index: u64,
-    appended: Instant,
+pub(crate) struct StageTimer {
+    stages: Stages,
     trace: Option<TraceContext>,
-}
-
-/// Measures how long the entries of one group take from stage to stage. Clones share the data.
-#[derive(Clone, Debug)]
-pub(crate) struct StageTimer(Arc<Inner>);
-
-#[derive(Debug)]
-struct Inner {
-    metrics: Arc<ReplicaMetrics>,
-    tracked: Mutex<VecDeque<TrackedEntry>>,
-    /// Number of tracked entries with a trace. If it is 0, no search is necessary.
-    traced: AtomicUsize,
-}
-
-/// Committed entries that are being applied.
-#[derive(Debug, Default)]
-pub(crate) struct ApplyingEntries {
-    entries: u64,
-    measured: Vec<(Instant, Option<TraceContext>)>,
+    stage_began: Mutex<Instant>,
 }
 
 impl StageTimer {
-    pub(crate) fn new(metrics: Arc<ReplicaMetrics>) -> Self {
-        Self(Arc::new(Inner { metrics, tracked: Mutex::default(), traced: AtomicUsize::new(0) }))
-    }
-
-    /// Starts the measurement of an entry. `None` if measurements are off.
-    pub(crate) fn start_entry(&self, trace: Option<TraceContext>) -> Option<Arc<EntryTiming>> {
-        self.stages().is_on().then(|| Arc::new(EntryTiming { since: Instant::now(), trace }))
-    }
-
-    /// Records how long a proposal was queued, when the proposer takes it.
-    pub(crate) fn queued(&self, since: Instant, trace: Option<TraceContext>) {
-        self.stages().record(Stage::Queue, since.elapsed(), trace);
-    }
-
-    /// Records that entries were appended in memory. Tracks those that this node proposed until their commit.
-    pub(crate) fn appended(&self, entries: Vec<MeasuredEntry>) -> SyncTimer {
+    /// Records a stage that ends now, and begins the next one.
+    pub(crate) fn end(&self, stage: Stage) {
         let now = Instant::now();
-        let mut tracked = self.lock();
-        for entry in &entries {
-            self.record_stage(Stage::Append, now.saturating_duration_since(entry.timing.since), entry);
-            if entry.is_own {
-                if tracked.len() == TRACKED_ENTRIES_MAX {
-                    self.count_removed(tracked.pop_front().as_ref());
-                }
-                let trace = entry.timing.trace;
-                self.0.traced.fetch_add(usize::from(trace.is_some()), Ordering::Relaxed);
-                tracked.push_back(TrackedEntry { index: entry.index, appended: now, trace });
-            }
-        }
-        drop(tracked);
-        SyncTimer { timer: self.clone(), appended: now, entries }
-    }
-
-    /// Records a stage of an entry. A follower only records it as part of a trace.
-    fn record_stage(&self, stage: Stage, duration: Duration, entry: &MeasuredEntry) {
-        if entry.is_own {
-            self.stages().record(stage, duration, entry.timing.trace);
-        } else if let Some(trace) = entry.timing.trace {
-            self.stages().record_follower(stage, duration, trace);
-        }
-    }
-
-    /// The trace of an entry that is about to be replicated.
-    pub(crate) fn trace_of(&self, index: u64) -> Option<TraceContext> {
-        if self.0.traced.load(Ordering::Relaxed) == 0 {
-            return None;
-        }
-        let tracked = self.lock();
-        let at = tracked.binary_search_by_key(&index, |entry| entry.index).ok()?;
-        tracked.get(at)?.trace
-    }
-
-    /// Stops tracking the entries after `last`, which are truncated.
-    pub(crate) fn truncated(&self, last: Option<u64>) {
-        let mut tracked = self.lock();
-        while tracked.back().is_some_and(|entry| last.is_none_or(|last| entry.index > last)) {
-            self.count_removed(tracked.pop_back().as_ref());
-        }
-    }
-
-    /// Records that an entry is committed, before it is applied.
-    pub(crate) fn committed(&self, index: u64, applying: &mut ApplyingEntries) {
-        applying.entries += 1;
-        self.0.metrics.committed();
-        if !self.stages().is_on() {
-            return;
-        }
-        let mut tracked = self.lock();
-        // Also removes earlier entries, whose commit was not measured.
-        while tracked.front().is_some_and(|entry| entry.index <= index) {
-            let Some(entry) = tracked.pop_front() else { break };
-            self.count_removed(Some(&entry));
-            if entry.index == index {
-                let now = Instant::now();
-                self.stages().record(
-                    Stage::Replicate,
-                    now.saturating_duration_since(entry.appended),
-                    entry.trace,
-                );
-                applying.measured.push((now, entry.trace));
-            }
-        }
-    }
-
-    /// Records that the entries are applied and their callers are answered.
-    pub(crate) fn applied(&self, applying: &mut ApplyingEntries) {
-        self.0.metrics.applied(std::mem::take(&mut applying.entries));
-        for (since, trace) in applying.measured.drain(..) {
-            self.stages().record(Stage::Apply, since.elapsed(), trace);
-        }
-    }
-
-    /// Updates the number of traces after an entry was removed from the tracked ones.
-    fn count_removed(&self, removed: Option<&TrackedEntry>) {
-        if removed.is_some_and(|entry| entry.trace.is_some()) {
-            self.0.traced.fetch_sub(1, Ordering::Relaxed);
-        }
-    }
-
-    fn stages(&self) -> &Stages {
-        &self.0.metrics.stages
-    }
-
-    fn lock(&self) -> MutexGuard<'_, VecDeque<TrackedEntry>> {
-        self.0.tracked.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-/// Measures the sync of appended entries.
-#[derive(Debug)]
-pub(crate) struct SyncTimer {
-    timer: StageTimer,
-    appended: Instant,
-    entries: Vec<MeasuredEntry>,
-}
-
-impl SyncTimer {
-    /// Records that the entries are synced.
-    pub(crate) fn finish(&self) {
-        let duration = self.appended.elapsed();
-        for entry in &self.entries {
-            self.timer.record_stage(Stage::Fsync, duration, entry);
-        }
+        let began =
+            std::mem::replace(&mut *self.stage_began.lock().unwrap_or_else(PoisonError::into_inner), now);
+        self.stages.record(stage, now.saturating_duration_since(began), self.trace);
     }
 }

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 /// Stages of traced batches that are remembered.
 const TRACED_MAX: usize = 1000;
 
-/// A stage of a commit, in order. Followers report `Append` and `Fsync`.
+/// A stage of a commit, in order. Followers report only `Fsync`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
     /// Waiting for the proposer.

@@ -563,7 +563,7 @@ async fn wait_until_full(log: &PartitionLog) {
 mod tests {
     use super::*;
     use crate::RawCommands;
-    use crate::metrics::{ReplicaMetrics, StageTimer};
+    use crate::metrics::ReplicaMetrics;
     use crate::raft::state_machine::ReplicaStateMachine;
     use crate::raft::tests::{create_log, start_replica};
     use crate::raft::types::to_raft;
@@ -650,11 +650,12 @@ mod tests {
     async fn the_current_state_is_sent_instead_of_a_damaged_snapshot() {
         let disk = FaultyDisk::new(1);
         let (env, _storage, log) = purged_log(&disk).await;
-        let timer = StageTimer::new(Arc::new(ReplicaMetrics::new(&env.telemetry, false)));
+        let metrics = Arc::new(ReplicaMetrics::new(&env.telemetry, false));
         let state = watch::Sender::new(CommitState::unknown());
         let commands = Some(state_machine());
         let requests = Arc::default();
-        let machine = ReplicaStateMachine::open(log.clone(), env.blocking, state, commands, requests, timer);
+        let machine =
+            ReplicaStateMachine::open(log.clone(), env.blocking, state, commands, requests, metrics);
         let mut machine = machine.unwrap();
         damage_snapshot(&disk);
         let sent = machine.get_current_snapshot().await.unwrap().expect("commands were applied");

@@ -8,7 +8,7 @@ use super::messages::{PeerRequest, PeerResponse};
 use super::state_machine::ReplicaStateMachine;
 use super::types::LogEntry;
 use super::wire::get_entries;
-use crate::metrics::{ReplicaMetrics, StageTimer};
+use crate::metrics::ReplicaMetrics;
 use crate::status::CommitState;
 use bytes::Bytes;
 use futures::stream;
@@ -79,17 +79,11 @@ async fn append_and_apply(start: Offset, entries: Vec<LogEntry>) {
 
     let progress = watch::Sender::new(CommitState::unknown());
     let metrics = Arc::new(ReplicaMetrics::new(&env.telemetry, false));
-    let timer = StageTimer::new(metrics);
-    let machine = ReplicaStateMachine::open(
-        log.clone(),
-        env.blocking,
-        progress.clone(),
-        None,
-        Arc::default(),
-        timer.clone(),
-    );
+    let machine =
+        ReplicaStateMachine::open(log.clone(), env.blocking, progress.clone(), None, Arc::default(), metrics);
     let mut machine = machine.expect("a new log is valid");
-    let mut store = LogStore::new(log.clone(), storage.votes().clone(), id, env.blocking, timer);
+    let mut store =
+        LogStore::new(log.clone(), storage.votes().clone(), id, env.blocking, env.telemetry.stages.clone());
     for mut sent in entries {
         // openraft only passes on entries that follow the last one.
         let last = log.last_log_id().unwrap_or(first);

@@ -16,7 +16,7 @@ use super::workarounds::idle_heartbeats::IdleHeartbeats;
 use super::workarounds::leadership::{LeaderContact, Leadership, MemberContacts, observe};
 use super::workarounds::rejoin::{RejoinState, finish_rejoin};
 use super::workarounds::slow_votes::ElectionPause;
-use crate::metrics::{ReplicaMetrics, StageTimer};
+use crate::metrics::ReplicaMetrics;
 use crate::settings::{RaftSettings, RaftTiming};
 use crate::status::CommitState;
 use crate::{OpenReplicaError, Progress, RaftMembers};
@@ -88,7 +88,6 @@ pub(crate) struct RaftGroup {
     pub(super) election_timer: Mutex<ElectionTimer>,
     pub(super) maintenance: Arc<MaintenanceRequests>,
     metrics: Arc<ReplicaMetrics>,
-    stage_timer: StageTimer,
 }
 
 impl RaftGroup {
@@ -143,17 +142,17 @@ impl RaftGroup {
         let state = watch::Sender::new(CommitState::unknown());
         let maintenance = Arc::new(MaintenanceRequests::default());
         let metrics = Arc::new(ReplicaMetrics::new(&env.telemetry, id == PartitionId::CONTROLLER));
-        let stage_timer = StageTimer::new(Arc::clone(&metrics));
         let mut machine = {
             let log = log.clone();
             let state = state.clone();
             let requests = Arc::clone(&maintenance);
-            let timer = stage_timer.clone();
-            let open = move || ReplicaStateMachine::open(log, blocking, state, commands, requests, timer);
+            let metrics = Arc::clone(&metrics);
+            let open = move || ReplicaStateMachine::open(log, blocking, state, commands, requests, metrics);
             blocking.run(open).await.map_err(|error| open_error(id, error))?
         };
         let applied = machine.applied_watch.subscribe();
-        let store = LogStore::new(log.clone(), storage.votes().clone(), id, blocking, stage_timer.clone());
+        let store =
+            LogStore::new(log.clone(), storage.votes().clone(), id, blocking, env.telemetry.stages.clone());
         let synced = store.synced.subscribe();
         machine.disk_wait = store.disk_wait.clone();
         let DiskWait { is_blocked: blocked_by_disk, stopping, .. } = store.disk_wait.clone();
@@ -203,7 +202,6 @@ impl RaftGroup {
             election_timer: Mutex::new(ElectionTimer::new(!is_rejoining)),
             maintenance: Arc::clone(&maintenance),
             metrics,
-            stage_timer,
         });
         peers.add(&group);
         drop(varve_env::spawn_task(observe(Arc::downgrade(&group), group.raft.server_metrics())));
@@ -226,11 +224,6 @@ impl RaftGroup {
 
     pub(crate) fn metrics(&self) -> &Arc<ReplicaMetrics> {
         &self.metrics
-    }
-
-    /// Measures how long entries take from stage to stage.
-    pub(crate) fn stage_timer(&self) -> &StageTimer {
-        &self.stage_timer
     }
 
     pub(crate) fn log(&self) -> &PartitionLog {

@@ -3,12 +3,12 @@
 use super::types::{LogEntry, RaftLogId, RaftVote, Types, from_raft, to_raft};
 use super::workarounds::heartbeat_cache::CacheInvalidator;
 use super::workarounds::slow_votes::ElectionPause;
-use crate::metrics::{MeasuredEntry, StageTimer, SyncTimer};
 use bytes::Bytes;
 use futures::{Stream, stream};
 use openraft::impls::leader_id_std::LeaderId;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
+use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
@@ -19,7 +19,8 @@ use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 use varve_env::Blocking;
-use varve_storage::{AppendError, Entry, EntryKind, PartitionLog, Vote, VoteStore};
+use varve_env::telemetry::{Stage, Stages, TraceContext};
+use varve_storage::{AppendError, Entry, EntryKind, LogId, PartitionLog, Vote, VoteStore};
 use varve_types::{Index, NodeId, Offset, PartitionId, Term, Timestamp};
 
 /// Maximum bytes of entries in one read, for a follower or for the state machine.
@@ -37,6 +38,8 @@ const SLOW_DISK_TIME_MAX: Duration = Duration::from_secs(1);
 /// How long new entries wait until the snapshot of the entries before them is installed, unless the disk is full or does
 /// not respond.
 const SNAPSHOT_TIME_MAX: Duration = Duration::from_secs(30);
+/// Number of traces that a leader remembers for its followers. An entry that is sent later only lacks their spans.
+const TRACES_MAX: usize = 64;
 
 /// Reads a partition's log for openraft. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -45,7 +48,8 @@ pub(crate) struct LogReader {
     votes: VoteStore,
     group: PartitionId,
     blocking: Blocking,
-    timer: StageTimer,
+    /// The traces of the last traced entries that this node has proposed. The log does not store them.
+    traces: Arc<Mutex<BTreeMap<LogId, TraceContext>>>,
     /// The first entry that this node has proposed since its start; `u64::MAX` if there is none.
     first_own: Arc<AtomicU64>,
 }
@@ -54,6 +58,7 @@ pub(crate) struct LogReader {
 #[derive(Debug)]
 pub(crate) struct LogStore {
     reader: LogReader,
+    stages: Stages,
     /// Number of appends that the log has received.
     submitted: u64,
     /// Number of those that are synced or have failed.
@@ -73,13 +78,14 @@ impl LogStore {
         votes: VoteStore,
         group: PartitionId,
         blocking: Blocking,
-        timer: StageTimer,
+        stages: Stages,
     ) -> Self {
         let disk_wait = DiskWait::new(log.clone());
         let first_own = Arc::new(AtomicU64::new(u64::MAX));
-        let reader = LogReader { log, votes, group, blocking, timer, first_own };
+        let reader = LogReader { log, votes, group, blocking, traces: Arc::default(), first_own };
         Self {
             reader,
+            stages,
             submitted: 0,
             answered: watch::Sender::new(0),
             synced: watch::Sender::new(Offset::default()),
@@ -106,6 +112,32 @@ impl LogStore {
             tokio::time::sleep(RETRY_PAUSE).await;
         }
         Err(io::Error::other(format!("the snapshot before entry {index} was not installed in time")))
+    }
+
+    /// Records that entries have reached the log, and starts to time their sync.
+    fn record_append(&self, entries: &[LogEntry]) -> SyncTimer {
+        let mut timer = SyncTimer {
+            stages: self.stages.clone(),
+            since: std::time::Instant::now(),
+            proposed: Vec::new(),
+            received: Vec::new(),
+        };
+        for entry in entries {
+            let Some(stage_timer) = &entry.timer else {
+                timer.received.extend(entry.trace);
+                continue;
+            };
+            stage_timer.end(Stage::Append);
+            timer.proposed.push(entry.trace);
+            if let Some(trace) = entry.trace {
+                let mut traces = self.reader.traces.lock().unwrap_or_else(PoisonError::into_inner);
+                traces.insert(entry.entry.log_id, trace);
+                if traces.len() > TRACES_MAX {
+                    traces.pop_first();
+                }
+            }
+        }
+        timer
     }
 
     /// Assigns the offset and append time of each entry. The log checks them again.
@@ -135,12 +167,12 @@ impl LogStore {
     async fn append_entries(
         &mut self,
         entries: Vec<Entry>,
-        measured: Vec<MeasuredEntry>,
+        timer: SyncTimer,
         flushed: IOFlushed<Types>,
     ) -> io::Result<()> {
         let pending = PendingAppend {
             next_offset: entries.last().map_or(Offset::default(), Entry::next_offset),
-            timer: (!measured.is_empty()).then(|| self.reader.timer.appended(measured)),
+            timer,
             synced: self.synced.clone(),
             answered: self.answered.clone(),
             flushed,
@@ -232,12 +264,33 @@ impl DiskWait {
     }
 }
 
+/// Times the sync of an append. It runs at the same time as the replication.
+struct SyncTimer {
+    stages: Stages,
+    since: std::time::Instant,
+    /// For each batch that this node has proposed: its trace, if it has one.
+    proposed: Vec<Option<TraceContext>>,
+    /// The traces of entries from the leader.
+    received: Vec<TraceContext>,
+}
+
+impl SyncTimer {
+    fn finish(self) {
+        let duration = self.since.elapsed();
+        for trace in self.proposed {
+            self.stages.record(Stage::Fsync, duration, trace);
+        }
+        for trace in self.received {
+            self.stages.record_follower(Stage::Fsync, duration, trace);
+        }
+    }
+}
+
 /// An append that is not synced yet.
 struct PendingAppend {
     /// The offset after its last record.
     next_offset: Offset,
-    /// Set if the latency of an entry is measured.
-    timer: Option<SyncTimer>,
+    timer: SyncTimer,
     synced: watch::Sender<Offset>,
     answered: watch::Sender<u64>,
     /// Reports the sync to openraft.
@@ -248,9 +301,7 @@ impl PendingAppend {
     /// Reports that the entries are synced, or that the append has failed.
     fn finish(self, result: Result<(), AppendError>) {
         if result.is_ok() {
-            if let Some(timer) = &self.timer {
-                timer.finish();
-            }
+            self.timer.finish();
             self.synced.send_replace(self.next_offset);
         }
         // Must follow `synced`: a vote waits for this, so that all syncs are published before the next term.
@@ -317,14 +368,13 @@ impl RaftLogStorage<Types> for LogStore {
         if let Some(own) = entries.iter().find(|entry| entry.is_own) {
             self.reader.first_own.fetch_min(own.entry.log_id.index.get(), Ordering::Relaxed);
         }
-        let measured = entries.iter().filter_map(LogEntry::measured).collect();
+        let timer = self.record_append(&entries);
         let entries = self.assign_offsets(entries)?;
-        self.append_entries(entries, measured, callback).await
+        self.append_entries(entries, timer, callback).await
     }
 
     async fn truncate_after(&mut self, last: Option<RaftLogId>) -> io::Result<()> {
         self.heartbeat_invalidator.invalidate();
-        self.reader.timer.truncated(last.map(|last| last.index));
         let last_kept = last.map(|last| Index::new(last.index));
         let last_found = self.reader.log.last_log_id();
         let Some(last_removed) = last_found.filter(|found| Some(found.index) > last_kept) else {
@@ -360,14 +410,13 @@ impl LogReader {
     /// Reads entries up to `max_bytes`, but at least one.
     async fn entries(&self, from: Index, until: Index, max_bytes: usize) -> io::Result<Vec<LogEntry>> {
         let entries = read_entries(&self.log, self.blocking, from, until, max_bytes).await?;
-        let timer = &self.timer;
-        let measured = |entry: Entry| {
-            let trace = timer.trace_of(entry.log_id.index.get());
+        let traces = self.traces.lock().unwrap_or_else(PoisonError::into_inner);
+        let with_trace = |entry: Entry| {
             let mut entry = LogEntry::stored(entry);
-            entry.timing = trace.and_then(|trace| timer.start_entry(Some(trace)));
+            entry.trace = traces.get(&entry.entry.log_id).copied();
             entry
         };
-        Ok(entries.into_iter().map(measured).collect())
+        Ok(entries.into_iter().map(with_trace).collect())
     }
 
     /// Streams entries in order, reading ahead as needed, until `until` or the end of the log.
@@ -508,7 +557,6 @@ fn to_stored(vote: &RaftVote) -> Vote {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::metrics::ReplicaMetrics;
     use crate::raft::tests::{create_log, start_replica_on};
     use futures::{FutureExt, StreamExt};
     use std::io::ErrorKind;
@@ -516,7 +564,7 @@ mod tests {
     use std::path::Path;
     use varve_env::disk::{FaultyDisk, OpKind};
     use varve_env::{Env, TaskSpawn};
-    use varve_storage::{EndState, LogId, PartitionConfig, Storage, StorageConfig};
+    use varve_storage::{EndState, PartitionConfig, Storage, StorageConfig};
     use varve_types::{BatchBuilder, Compression};
 
     /// Opens a new log. Its writer is a task on this thread, so it only runs when the test awaits.
@@ -526,9 +574,7 @@ mod tests {
         let storage = Storage::open(&env, Path::new("/data"), StorageConfig::default()).unwrap();
         let id = PartitionId::new(1);
         let log = storage.create_partition(id, PartitionConfig::default()).unwrap();
-        let metrics = Arc::new(ReplicaMetrics::new(&env.telemetry, false));
-        let timer = StageTimer::new(metrics);
-        let store = LogStore::new(log, storage.votes().clone(), id, env.blocking, timer);
+        let store = LogStore::new(log, storage.votes().clone(), id, env.blocking, Stages::off());
         (storage, store)
     }
 

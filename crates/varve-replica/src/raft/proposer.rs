@@ -20,6 +20,7 @@ use std::task::Poll;
 use std::time::Duration;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::Instant;
+use varve_env::telemetry::Stage;
 use varve_storage::{EndState, Entry, LogId, PartitionLog, ProducerCheck};
 use varve_types::{Batch, Index, NodeId, Offset, Term, Timestamp};
 
@@ -204,10 +205,13 @@ impl Proposer {
         let entry = Entry::batch(LogId::new(term, end.next_index()), append_time, batch.clone());
         end.apply(&entry, Some(batch), producers_max);
         let produced = Produced::appended(entry.base_offset, end.next_offset, append_time);
-        let trace = proposal.produce.trace;
-        self.group.stage_timer().queued(proposal.timer.since, trace);
+        let timer = proposal.timer.time_stages(proposal.produce.trace);
+        if let Some(timer) = &timer {
+            timer.end(Stage::Queue);
+        }
         let mut entry = LogEntry::proposed(entry);
-        entry.timing = self.group.stage_timer().start_entry(trace);
+        entry.timer = timer.clone();
+        entry.trace = proposal.produce.trace;
         let answer_when_synced = match proposal.produce.acks {
             Acks::Quorum => None,
             Acks::Leader => {
@@ -222,7 +226,13 @@ impl Proposer {
             }
         };
         let in_flight = self.in_flight.insert(proposal, answer_when_synced);
-        let answer = OutcomeCallback::new(move |result| in_flight.complete(result));
+        let mut answer = OutcomeCallback::new(move |result: ClientWriteResult<Types>| {
+            if let (Ok(_), Some(timer)) = (&result, timer) {
+                timer.end(Stage::Apply);
+            }
+            in_flight.complete(result);
+        });
+        answer.timer = entry.timer.clone();
         // If openraft has stopped, it drops the callback, which answers the caller.
         drop(self.group.raft().write(entry).responder(answer).with_leader(term.get()).await);
     }

@@ -10,7 +10,7 @@ use super::log_store::{DiskWait, READ_BYTES_MAX, read_entries};
 use super::membership;
 use super::types::{LogEntry, RaftLogId, RaftStoredMembership, Types, to_raft};
 use crate::Produced;
-use crate::metrics::{ApplyingEntries, StageTimer};
+use crate::metrics::ReplicaMetrics;
 use crate::settings::COMMAND_STATE_BYTES_MAX;
 use crate::status::CommitState;
 use bytes::Bytes;
@@ -81,7 +81,6 @@ struct UnpublishedEntries {
     len: usize,
     /// The answers to the proposers on this node.
     answers: Vec<(ApplyResponder<Types>, Option<Produced>)>,
-    timing: ApplyingEntries,
 }
 
 /// The state machine of a group.
@@ -101,7 +100,7 @@ pub(crate) struct ReplicaStateMachine {
     file: SnapshotFile,
     /// The same as that of the log store.
     pub(super) disk_wait: DiskWait,
-    timer: StageTimer,
+    metrics: Arc<ReplicaMetrics>,
 }
 
 impl ReplicaStateMachine {
@@ -115,7 +114,7 @@ impl ReplicaStateMachine {
         state: watch::Sender<CommitState>,
         mut commands: Option<Box<dyn ErasedStateMachine>>,
         requests: Arc<MaintenanceRequests>,
-        timer: StageTimer,
+        metrics: Arc<ReplicaMetrics>,
     ) -> io::Result<Self> {
         let file = SnapshotFile::new(log.clone(), blocking);
         let disk_wait = DiskWait::new(log.clone());
@@ -135,7 +134,7 @@ impl ReplicaStateMachine {
             unsaved_bytes: 0,
             file,
             disk_wait,
-            timer,
+            metrics,
         };
         if let Some(commands) = &mut machine.commands {
             commands.publish();
@@ -173,7 +172,7 @@ impl ReplicaStateMachine {
         responder: Option<ApplyResponder<Types>>,
         unpublished: &mut UnpublishedEntries,
     ) -> io::Result<()> {
-        self.timer.committed(entry.log_id.index.get(), &mut unpublished.timing);
+        self.metrics.committed();
         let outcome = self.apply_entry(entry)?;
         unpublished.answers.extend(responder.map(|responder| (responder, outcome)));
         unpublished.len += 1;
@@ -229,13 +228,13 @@ impl ReplicaStateMachine {
     }
 
     /// Publishes the state after these entries, and answers their proposers.
-    fn publish_and_answer(&mut self, mut entries: UnpublishedEntries) {
+    fn publish_and_answer(&mut self, entries: UnpublishedEntries) {
         // First, so that acknowledged records can be read.
         self.publish();
         for (responder, outcome) in entries.answers {
             responder.send(outcome);
         }
-        self.timer.applied(&mut entries.timing);
+        self.metrics.applied(entries.len as u64);
     }
 
     /// Installs another replica's snapshot.
@@ -522,7 +521,6 @@ fn stored_membership(state: &EndState) -> io::Result<RaftStoredMembership> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::metrics::ReplicaMetrics;
     use crate::raft::tests::create_log;
     use futures::stream;
     use std::time::Duration;
@@ -545,10 +543,10 @@ mod tests {
 
     /// Opens the state machine of a data partition.
     fn open(env: &Env, log: &PartitionLog) -> ReplicaStateMachine {
-        let timer = StageTimer::new(Arc::new(ReplicaMetrics::new(&env.telemetry, false)));
+        let metrics = Arc::new(ReplicaMetrics::new(&env.telemetry, false));
         let state = watch::Sender::new(CommitState::unknown());
         let requests = Arc::default();
-        ReplicaStateMachine::open(log.clone(), env.blocking, state, None, requests, timer).unwrap()
+        ReplicaStateMachine::open(log.clone(), env.blocking, state, None, requests, metrics).unwrap()
     }
 
     #[tokio::test]

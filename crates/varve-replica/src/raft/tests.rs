@@ -9,7 +9,7 @@ use super::group::RaftGroup;
 use super::log_store::LogStore;
 use super::state_machine::{ErasedStateMachine, ReplicaStateMachine};
 use super::types::Types;
-use crate::metrics::{ReplicaMetrics, StageTimer};
+use crate::metrics::ReplicaMetrics;
 use crate::status::CommitState;
 use crate::{MemoryNetwork, Peers, RaftSettings, RaftTiming};
 use openraft::StorageError;
@@ -138,11 +138,11 @@ impl StoreBuilder<Types, LogStore, ReplicaStateMachine, Storage> for Builder {
         let (env, storage, log) = create_log(&FaultyDisk::new(1));
         let state = watch::Sender::new(CommitState::unknown());
         let metrics = Arc::new(ReplicaMetrics::new(&env.telemetry, false));
-        let timer = StageTimer::new(metrics);
         let machine =
-            ReplicaStateMachine::open(log.clone(), env.blocking, state, None, Arc::default(), timer.clone())
+            ReplicaStateMachine::open(log.clone(), env.blocking, state, None, Arc::default(), metrics)
                 .unwrap();
-        let store = LogStore::new(log, storage.votes().clone(), ID, env.blocking, timer);
+        let store =
+            LogStore::new(log, storage.votes().clone(), ID, env.blocking, env.telemetry.stages.clone());
         Ok((storage, store, machine))
     }
 }

@@ -2,7 +2,7 @@
 
 use super::membership;
 use crate::Produced;
-use crate::metrics::{EntryTiming, MeasuredEntry};
+use crate::metrics::StageTimer;
 use openraft::entry::RaftEntry;
 use openraft::impls::leader_id_std::LeaderId;
 use openraft::impls::{BoxedErrorSource, InlineBatch};
@@ -12,6 +12,7 @@ use openraft::type_config::alias::{CommittedLeaderIdOf, LogIdOf, StoredMembershi
 use openraft::{EntryPayload, RaftTypeConfig};
 use std::fmt;
 use std::sync::Arc;
+use varve_env::telemetry::{Stage, TraceContext};
 use varve_storage::{Entry, EntryKind};
 use varve_types::{Index, Term, Timestamp};
 
@@ -64,17 +65,27 @@ pub(crate) fn from_raft(log_id: &RaftLogId) -> varve_storage::LogId {
 }
 
 /// The callback for the outcome of a proposal. Dropped without a call if openraft stops first.
-pub(crate) struct OutcomeCallback<T>(Box<dyn FnOnce(T) + Send>);
+pub(crate) struct OutcomeCallback<T> {
+    call: Box<dyn FnOnce(T) + Send>,
+    /// Set if the stages of a batch are measured.
+    pub(super) timer: Option<Arc<StageTimer>>,
+}
 
 impl<T> OutcomeCallback<T> {
     pub(crate) fn new(call: impl FnOnce(T) + Send + 'static) -> Self {
-        Self(Box::new(call))
+        Self { call: Box::new(call), timer: None }
     }
 }
 
 impl<T: Send + 'static> Responder<Types, T> for OutcomeCallback<T> {
+    fn on_commit(&mut self, _log_id: RaftLogId) {
+        if let Some(timer) = &self.timer {
+            timer.end(Stage::Replicate);
+        }
+    }
+
     fn on_complete(self, result: T) {
-        (self.0)(result);
+        (self.call)(result);
     }
 }
 
@@ -86,8 +97,10 @@ pub(crate) struct LogEntry {
     /// Whether this node proposed the entry. Otherwise, it was read from the log or received from the leader, and its
     /// base offset is final.
     pub(super) is_own: bool,
-    /// Set if the entry's latency is measured.
-    pub(crate) timing: Option<Arc<EntryTiming>>,
+    /// Set if this node proposed the entry, and measures its stages.
+    pub(super) timer: Option<Arc<StageTimer>>,
+    /// The trace that the entry belongs to, if it is recorded.
+    pub(super) trace: Option<TraceContext>,
 }
 
 impl LogEntry {
@@ -100,13 +113,7 @@ impl LogEntry {
     /// An entry that was read from the log or received from the leader.
     pub(crate) fn stored(entry: Entry) -> Self {
         let leader = LeaderTerm::new(entry.log_id.term.get());
-        Self { leader, entry, is_own: false, timing: None }
-    }
-
-    /// The entry as the metrics need it; `None` if its latency is not measured.
-    pub(crate) fn measured(&self) -> Option<MeasuredEntry> {
-        let timing = self.timing.clone()?;
-        Some(MeasuredEntry { index: self.entry.log_id.index.get(), is_own: self.is_own, timing })
+        Self { leader, entry, is_own: false, timer: None, trace: None }
     }
 }
 

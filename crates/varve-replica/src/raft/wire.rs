@@ -8,7 +8,6 @@ use super::messages::{AppendAnswer, PeerError, PeerRequest, PeerResponse, Reques
 use super::types::{LeaderTerm, LogEntry, RaftLogId, RaftStoredMembership, RaftVote, Types, from_raft};
 use super::workarounds::heartbeat_frames::HEARTBEATS_MAX;
 use crate::ProduceError;
-use crate::metrics::EntryTiming;
 use crate::settings::COMMAND_BYTES_MAX;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use openraft::impls::leader_id_std::LeaderId;
@@ -17,8 +16,6 @@ use openraft::raft::{
     VoteResponse,
 };
 use openraft::storage::{Snapshot, SnapshotMeta};
-use std::sync::Arc;
-use std::time::Instant;
 use varve_env::telemetry::TraceContext;
 use varve_storage::{Entry, EntryKind, LogId};
 use varve_types::{Index, NodeId, Offset, PartitionId, Term, Timestamp};
@@ -485,7 +482,7 @@ fn is_consecutive(request: &AppendEntriesRequest<Types>) -> bool {
 
 /// The traces of the entries, by position.
 fn traces(entries: &[LogEntry]) -> Vec<(u32, TraceContext)> {
-    let traced = |(at, entry): (u32, &LogEntry)| Some((at, entry.timing.as_ref()?.trace?));
+    let traced = |(at, entry): (u32, &LogEntry)| Some((at, entry.trace?));
     (0..).zip(entries).filter_map(traced).collect()
 }
 
@@ -511,12 +508,11 @@ fn get_traces(bytes: &mut Bytes) -> Option<Vec<(u32, TraceContext)>> {
     (0..count).map(one).collect()
 }
 
-/// Attaches the received traces to their entries. Their measurement starts now.
+/// Attaches the received traces to their entries.
 fn attach(entries: &mut [LogEntry], traces: Vec<(u32, TraceContext)>) -> Option<()> {
-    let since = Instant::now();
     for (at, trace) in traces {
-        let entry = entries.get_mut(at as usize).filter(|entry| entry.timing.is_none())?;
-        entry.timing = Some(Arc::new(EntryTiming { since, trace: Some(trace) }));
+        let entry = entries.get_mut(at as usize).filter(|entry| entry.trace.is_none())?;
+        entry.trace = Some(trace);
     }
     Some(())
 }
@@ -735,8 +731,7 @@ mod tests {
         let bytes = requests()[1].encode(PartitionId::new(3)).concat();
         let (_, read) = PeerRequest::decode(bytes.clone().into()).unwrap();
         let Request::Append(append) = read.request else { panic!("an append") };
-        let spans: Vec<_> =
-            append.entries.iter().map(|entry| Some(entry.timing.as_ref()?.trace?.span_id())).collect();
+        let spans: Vec<_> = append.entries.iter().map(|entry| Some(entry.trace?.span_id())).collect();
         assert_eq!(spans, [None, Some(8), None, Some(9)]);
         // The first position follows the group, the time, the kind and the count.
         let with_place = |place: u8| {
