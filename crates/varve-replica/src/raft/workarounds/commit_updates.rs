@@ -9,8 +9,9 @@ use crate::raft::types::Types;
 use futures::stream::Fuse;
 use futures::{Stream, StreamExt, stream};
 use openraft::raft::AppendEntriesRequest;
+use std::pin::Pin;
 use std::time::Duration;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, Sleep, sleep};
 
 /// Entries that follow each other within this time count as close, and a commit index is delayed for at most this time.
 const DELAY_MAX: Duration = Duration::from_millis(3);
@@ -20,8 +21,12 @@ pub(crate) fn delay_commit_updates<S>(requests: S) -> impl Stream<Item = AppendE
 where
     S: Stream<Item = AppendEntriesRequest<Types>> + Unpin,
 {
-    let delay =
-        CommitUpdateDelay { requests: requests.fuse(), last_entries_at: None, entries_are_close: false };
+    let delay = CommitUpdateDelay {
+        requests: requests.fuse(),
+        last_entries_at: None,
+        entries_are_close: false,
+        timer: Box::pin(sleep(DELAY_MAX)),
+    };
     stream::unfold(delay, |mut delay| async move {
         let request = delay.next().await?;
         Some((request, delay))
@@ -34,18 +39,25 @@ struct CommitUpdateDelay<S> {
     last_entries_at: Option<Instant>,
     /// Whether they followed closely on the entries before.
     entries_are_close: bool,
+    /// Ends a delay. It is reused: Tokio makes a system call for a new timer that expires before all others, but not
+    /// for one that is postponed.
+    timer: Pin<Box<Sleep>>,
 }
 
 impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> CommitUpdateDelay<S> {
     async fn next(&mut self) -> Option<AppendEntriesRequest<Types>> {
         let mut request = self.requests.next().await?;
         if request.entries.is_empty() && self.entries_are_close {
-            let until = Instant::now() + DELAY_MAX;
+            self.timer.as_mut().reset(Instant::now() + DELAY_MAX);
             while request.entries.is_empty() {
-                match timeout_at(until, self.requests.next()).await {
-                    // A later request has the same or a higher commit index.
-                    Ok(Some(later)) => request = later,
-                    Ok(None) | Err(_) => break,
+                tokio::select! {
+                    biased;
+                    later = self.requests.next() => match later {
+                        // A later request has the same or a higher commit index.
+                        Some(later) => request = later,
+                        None => break,
+                    },
+                    () = &mut self.timer => break,
                 }
             }
         }
