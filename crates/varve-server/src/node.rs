@@ -505,8 +505,7 @@ async fn read_node_file(
 ) -> Result<Option<NodeFile>, StartError> {
     let dir = || config.data_dir.clone();
     if let Some(bytes) = storage.node_file() {
-        let file = NodeFile::decode(&bytes).filter(|file| file.identity.cluster_bytes().is_some());
-        let file = file.ok_or_else(|| StartError::IdentityUnknown { dir: dir() })?;
+        let file = NodeFile::decode(&bytes).ok_or_else(|| StartError::IdentityUnknown { dir: dir() })?;
         let registered = &file.identity.name;
         // The other nodes would reject the certificate, because they know the node by its former name.
         if *registered != config.node_name && config.security.is_some() {

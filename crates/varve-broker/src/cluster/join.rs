@@ -149,7 +149,7 @@ async fn join(
         let answer = timeout(ANSWER_TIMEOUT, client.join(rpc_addr, this)).await;
         let late = |_| Err(ApiError::new(Reason::Deadline, format!("{rpc_addr} did not answer in time")));
         match answer.unwrap_or_else(late) {
-            Ok(joined) => return node_file(joined, &this.name).map(Some),
+            Ok(joined) => return Ok(Some(node_file(joined, &this.name))),
             Err(error) if error.reason == Reason::VersionTooOld => return Err(error),
             Err(error) => refusal = Some(error),
         }
@@ -160,21 +160,16 @@ async fn join(
     }
 }
 
-fn node_file(joined: JoinedCluster, name: &str) -> Result<NodeFile, ApiError> {
+fn node_file(joined: JoinedCluster, name: &str) -> NodeFile {
     let JoinedCluster { cluster_id, node_id, servers } = joined;
     let identity = NodeIdentity { cluster_id, node_id, name: name.to_owned() };
-    if identity.cluster_bytes().is_none() || identity.node_id == NodeId::default() {
-        let message =
-            format!("the cluster answered with an invalid identity ({identity}): check its version");
-        return Err(ApiError::new(Reason::Internal, message));
-    }
     let known = |server: ServerInfo| KnownPeer {
         id: server.id,
         rpc_addr: server.rpc_addr,
         gossip_addr: server.gossip_addr,
     };
     let peers = servers.into_iter().filter(|server| server.id != identity.node_id).map(known);
-    Ok(NodeFile { peers: peers.collect(), identity })
+    NodeFile { peers: peers.collect(), identity }
 }
 
 fn refuse_init(request: InitRequest, other: &MemberNode) {

@@ -49,13 +49,7 @@ const FULL_DISK_TIME_MIN: Duration = Duration::from_secs(30);
 /// replaced. Never returns.
 pub async fn run(view: ClusterView, env: Env, storage: Storage, replacement_delay: Duration) {
     let ClusterView { identity, metadata, gossip, addresses } = view.clone();
-    let metadata_barrier = async {
-        // Only fails when the replica stops. The node then ends.
-        if metadata.barrier_with_retries().await.is_err() {
-            std::future::pending::<()>().await;
-        }
-    };
-    let addresses = addresses.run(env, storage, identity, gossip, metadata.follow(), metadata_barrier);
+    let addresses = addresses.run(env, storage, identity, gossip, metadata.follow());
     tokio::join!(
         announce(view.clone()),
         log_other_clusters(view.clone()),

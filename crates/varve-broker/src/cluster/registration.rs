@@ -1,4 +1,8 @@
 //! A node's registration in its cluster: renewed at each start, and lost when the cluster removes the node.
+//!
+//! A node also stops if another server answers with its id at an address that the cluster has for it. One of the two
+//! then has a copy of the other one's data directory. Both would vote in the same elections, so that a partition could
+//! have two leaders. Only that answer reveals a copy: its files equal those of a server that has crashed.
 
 use std::path::Path;
 use std::time::Duration;
@@ -18,11 +22,8 @@ use super::view::{ClusterView, ServerInfo};
 /// The pause before the controller is asked again.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
-/// After this time without an answer of the controller, the other nodes are asked whether this one still belongs to the
-/// cluster.
-const CONTROLLER_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// How often a node checks that it still belongs to its cluster.
+/// How often a node checks that it receives the latest metadata, and how long it waits for them. Without them, it asks
+/// the other nodes whether it still belongs to the cluster.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The pause before the other nodes are asked again whether a silent server with this node's identity has failed.
@@ -33,16 +34,6 @@ const IDENTITY_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How many other nodes are asked about the identity of this one at the same time.
 const ASKED_AT_ONCE: usize = 8;
-
-/// The outcome of one attempt to register.
-enum Attempt {
-    Registered,
-    /// The registration was committed. The next attempt checks it.
-    Committed,
-    NotYet(String),
-    Refused(String),
-    Removed(Removal),
-}
 
 /// Why a node cannot run with its identity, or no longer.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -107,9 +98,8 @@ pub async fn check_identity(
 /// They know whether it was removed or declared lost. If several lost nodes return together, they can have a majority
 /// of the controller's former voters, and would continue beside their cluster.
 ///
-/// They also know where the node runs, and the server there is asked for its id. If it has the same one, the data
-/// directory was copied, for example together with its machine. Each of the two would vote in the same elections, so
-/// that a partition could have two leaders. A server that has started finds itself there.
+/// They also know where the node runs, and the server there is asked for its id. A server that has started finds itself
+/// there.
 async fn ask_about_identity(
     client: &dyn ClusterClient,
     identity: &NodeIdentity,
@@ -140,8 +130,7 @@ async fn ask_about_identity(
     }
 }
 
-/// The address at which this node is registered, if another server runs there with its identity. One of the two has a
-/// copy of the other one's data directory.
+/// The address at which this node is registered, if another server runs there with its identity.
 async fn find_registered_copy(view: &ClusterView, client: &dyn ClusterClient) -> Option<String> {
     let registered = view.state().node(view.this())?.rpc_addr.clone();
     if registered == view.gossip.rpc_addr() {
@@ -173,58 +162,65 @@ pub async fn register(
     let since = Instant::now();
     let mut logged = None;
     loop {
-        match attempt(view, client, this).await {
-            Attempt::Registered => return Ok(()),
-            Attempt::Committed => continue,
-            Attempt::Removed(removal) => return Err(removed(removal)),
-            Attempt::Refused(reason) => return Err(ClusterError::Refused(reason)),
-            Attempt::NotYet(reason) if since.elapsed() >= CONTROLLER_TIMEOUT => {
-                if logged.as_ref() != Some(&reason) {
-                    let voters = describe_voters(view);
-                    tracing::warn!(reason, voters, "waiting for the controller's leader");
-                    logged = Some(reason);
+        let received = receive_latest_metadata(view).await;
+        // Even without the latest metadata: the leader may send them to the other server.
+        if let Some(addr) = find_registered_copy(view, client).await {
+            return Err(removed(Removal::InUse(addr)));
+        }
+        let reason = match received {
+            Ok(()) => {
+                let Some(command) = registration_command(view, this).map_err(removed)? else { return Ok(()) };
+                match view.metadata.propose(command).await {
+                    Ok(Ok(_)) => return Ok(()),
+                    Ok(Err(refusal)) => return Err(ClusterError::Refused(refusal.to_string())),
+                    Err(error) => error.to_string(),
                 }
-                // The leader sends no metadata to a removed node. It may also send them to another server with the same
-                // identity: if both start at the same time, neither finds the other.
-                let others = view.addresses.others(view.this());
-                let own_addr = view.gossip.rpc_addr();
-                ask_about_identity(client, &view.identity, own_addr, others).await.map_err(removed)?;
             }
-            Attempt::NotYet(_) => {}
+            Err(reason) => reason,
+        };
+        if since.elapsed() >= CHECK_INTERVAL {
+            if logged.as_ref() != Some(&reason) {
+                let voters = describe_voters(view);
+                tracing::warn!(reason, voters, "waiting for the controller's leader");
+                logged = Some(reason);
+            }
+            // The leader sends no metadata to a removed node. It may also send them to another server with the same
+            // identity: if both start at the same time, neither finds the other.
+            let others = view.addresses.others(view.this());
+            let own_addr = view.gossip.rpc_addr();
+            ask_about_identity(client, &view.identity, own_addr, others).await.map_err(removed)?;
         }
         sleep(RETRY_PAUSE).await;
     }
 }
 
-async fn attempt(view: &ClusterView, client: &dyn ClusterClient, this: &NodeRegistration) -> Attempt {
-    let current = timeout(CONTROLLER_TIMEOUT, view.metadata.barrier()).await;
-    // Even without the latest metadata: the leader may send them to the other server.
-    if let Some(addr) = find_registered_copy(view, client).await {
-        return Attempt::Removed(Removal::InUse(addr));
+/// Waits a short time until this node has the latest metadata. Returns the reason if it does not get them.
+async fn receive_latest_metadata(view: &ClusterView) -> Result<(), String> {
+    match timeout(CHECK_INTERVAL, view.metadata.barrier()).await {
+        Ok(received) => received.map_err(|error| error.to_string()),
+        Err(_) => Err("this node has not received the latest metadata".to_owned()),
     }
-    match current {
-        Ok(Ok(())) => {}
-        Ok(Err(error)) => return Attempt::NotYet(error.to_string()),
-        // A removed node can ask the leader, but no longer receives the metadata.
-        Err(_) => return Attempt::NotYet("this node has not received the latest metadata".to_owned()),
-    }
+}
+
+/// The command that registers this node; `None` if the metadata already describe it correctly.
+fn registration_command(view: &ClusterView, this: &NodeRegistration) -> Result<Option<Command>, Removal> {
     let id = view.this();
     let state = view.state();
     let NodeRegistration { name, rpc_addr, gossip_addr, rack, feature_level } = this.clone();
-    let command = match state.node(id) {
-        Some(node) if node.is_lost() => return Attempt::Removed(Removal::Removed),
-        Some(node) if is_up_to_date(node, this) => return Attempt::Registered,
-        Some(_) => Command::UpdateNode { node: id, rpc_addr, gossip_addr, rack, feature_level },
+    match state.node(id) {
+        Some(node) if node.is_lost() => Err(Removal::Removed),
+        Some(node) if is_up_to_date(node, this) => Ok(None),
+        Some(_) => Ok(Some(Command::UpdateNode { node: id, rpc_addr, gossip_addr, rack, feature_level })),
         // The first node of a new cluster registers itself.
-        None if id == FOUNDER && !state.was_removed(id) && state.nodes().next().is_none() => {
-            Command::RegisterNode { name, rpc_addr, gossip_addr, rack, feature_level, replaces: None }
-        }
-        None => return Attempt::Removed(Removal::Removed),
-    };
-    match view.metadata.propose(command).await {
-        Ok(Ok(_)) => Attempt::Committed,
-        Ok(Err(refusal)) => Attempt::Refused(refusal.to_string()),
-        Err(error) => Attempt::NotYet(error.to_string()),
+        None if id == FOUNDER && state.last_node_id().is_none() => Ok(Some(Command::RegisterNode {
+            name,
+            rpc_addr,
+            gossip_addr,
+            rack,
+            feature_level,
+            replaces: None,
+        })),
+        None => Err(Removal::Removed),
     }
 }
 
@@ -259,19 +255,15 @@ fn is_ignored(view: &ClusterView) -> bool {
 /// the original: a copy can start while the other nodes report the original as failed. The copy then votes and
 /// acknowledges records in its place. If the original continued, these votes and records would be lost.
 pub async fn wait_for_removal(view: &ClusterView, client: &dyn ClusterClient) -> Removal {
-    let removed = |was_draining| if was_draining { Removal::Decommissioned } else { Removal::Removed };
     let mut metadata = view.metadata.follow();
-    let mut draining = false;
-    let mut name = String::new();
     loop {
         let state = view.state();
-        match state.node(view.this()) {
-            Some(node) if node.is_lost() => return Removal::Removed,
-            Some(node) => (draining, name) = (node.state == NodeState::Draining, node.name.clone()),
-            // The watch may have skipped the state in which the node was draining. A node that was replaced has a
-            // successor of the same name.
-            None => return removed(draining || state.node_by_name(&name).is_none()),
-        }
+        let is_draining = match state.node(view.this()) {
+            Some(node) if !node.is_lost() => node.state == NodeState::Draining,
+            // A node that was replaced has a successor of the same name.
+            None if state.node_by_name(&view.identity.name).is_none() => return Removal::Decommissioned,
+            _ => return Removal::Removed,
+        };
         if let Some(addr) = find_registered_copy(view, client).await {
             return Removal::InUse(addr);
         }
@@ -280,14 +272,14 @@ pub async fn wait_for_removal(view: &ClusterView, client: &dyn ClusterClient) ->
         }
         // A node that was removed, or whose place a copy has taken, receives no more metadata. If it leads the
         // controller with others that were removed, it receives no answers from the rest of the cluster.
-        let current = timeout(CHECK_INTERVAL, view.metadata.barrier()).await;
-        if matches!(current, Ok(Ok(()))) && !is_ignored(view) {
+        if receive_latest_metadata(view).await.is_ok() && !is_ignored(view) {
             continue;
         }
         let own_addr = view.gossip.rpc_addr();
         let others = view.addresses.others(view.this());
         match ask_about_identity(client, &view.identity, own_addr, others).await {
-            Err(Removal::Removed) => return removed(draining),
+            Err(Removal::Removed) if is_draining => return Removal::Decommissioned,
+            Err(Removal::Removed) => return Removal::Removed,
             // Otherwise, this node itself has answered.
             Err(Removal::InUse(addr)) if addr != own_addr => return Removal::InUse(addr),
             _ => {}
