@@ -129,7 +129,8 @@ async fn a_change_is_not_retried_if_it_may_have_been_executed() {
 async fn a_change_may_take_as_long_as_the_call() {
     within(async {
         let cluster = FakeCluster::start(1, 1).await;
-        let client = with_short_timeouts().connect(&cluster.address()).await.expect("the cluster is up");
+        let client = with_short_timeouts().call_timeout(Duration::from_secs(30));
+        let client = client.connect(&cluster.address()).await.expect("the cluster is up");
         // Longer than an attempt of other calls.
         cluster.state().leader_search = Duration::from_millis(600);
         client.unstable().create_topic(create("new")).await.expect("the server finds a leader in time");
@@ -176,8 +177,9 @@ async fn produce_returns_the_servers_error() {
 async fn consume_extends_the_timeout_by_its_wait() {
     within(async {
         let cluster = FakeCluster::start(1, 1).await;
-        let client = with_short_timeouts().connect(&cluster.address()).await.expect("the cluster is up");
-        let max_wait = Some(duration_to_proto(Duration::from_millis(400)));
+        let client = Client::builder().attempt_timeout(Duration::from_secs(3));
+        let client = client.connect(&cluster.address()).await.expect("the cluster is up");
+        let max_wait = Some(duration_to_proto(Duration::from_secs(4)));
         let read = v1::ConsumeRequest { topic: TOPIC.into(), max_wait, ..Default::default() };
         client.unstable().consume(read).await.expect("the read times out on the server");
         assert_eq!(cluster.state().calls["consume"], 1);

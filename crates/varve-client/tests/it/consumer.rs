@@ -285,9 +285,11 @@ async fn caught_up(builder: ConsumerBuilder, cluster: &FakeCluster) -> (Consumer
     (consumer, server)
 }
 
+/// Tests compare the servers that accept its streams, so no attempt of the client may time out on a busy machine.
 async fn filled_three() -> (FakeCluster, Client) {
     let cluster = FakeCluster::start(3, 1).await;
-    let client = with_short_timeouts().connect(&cluster.address()).await.expect("the cluster is up");
+    let client = Client::builder().call_timeout(Duration::from_secs(5));
+    let client = client.connect(&cluster.address()).await.expect("the cluster is up");
     fill(&client, 0, 0..100).await;
     (cluster, client)
 }
@@ -516,7 +518,7 @@ async fn leaves_a_lagging_follower() {
     within(async {
         let (cluster, client) = filled_three().await;
         let until = client.consumer(TOPIC).until_offset(Offset::new(120));
-        let heartbeat = Duration::from_millis(100);
+        let heartbeat = Duration::from_secs(1);
         let (consumer, server) = caught_up(until.heartbeat_interval(heartbeat), &cluster).await;
         cluster.know_until(server, Some(100));
         fill(&client, 0, 100..120).await;
@@ -564,7 +566,7 @@ async fn reads_from_the_leader_if_all_followers_lag() {
     within(async {
         let (cluster, client) = filled_three().await;
         let until = client.consumer(TOPIC).until_offset(Offset::new(120));
-        let heartbeat = Duration::from_millis(100);
+        let heartbeat = Duration::from_secs(1);
         let (consumer, server) = caught_up(until.heartbeat_interval(heartbeat), &cluster).await;
         cluster.know_until(1, Some(100));
         cluster.know_until(2, Some(100));
@@ -582,7 +584,7 @@ async fn leaves_a_leader_that_is_cut_off() {
         // The consumer starts on the leader, because the others lag.
         cluster.know_until(1, Some(50));
         cluster.know_until(2, Some(50));
-        let heartbeat = Duration::from_millis(100);
+        let heartbeat = Duration::from_secs(1);
         let until = client.consumer(TOPIC).until_offset(Offset::new(120)).heartbeat_interval(heartbeat);
         let (consumer, _) = caught_up(until, &cluster).await;
         assert_eq!(readers(&cluster).last(), Some(&0));

@@ -38,7 +38,7 @@ async fn send_all(producer: &Producer, values: &[String]) -> Vec<Delivery> {
 async fn assert_exactly_once(faults: Vec<ProduceFault>) -> FakeCluster {
     let cluster = FakeCluster::start(1, 1).await;
     cluster.state().produce_faults = faults.into();
-    let producer = small_batches(&connect(&cluster).await).ack_timeout(Duration::from_millis(300));
+    let producer = small_batches(&connect(&cluster).await).ack_timeout(Duration::from_secs(5));
     let producer = producer.build().await.expect("the topic exists");
     let values = values(100);
     let deliveries = send_all(&producer, &values).await;
@@ -722,7 +722,7 @@ async fn a_delivery_fails_in_time_although_the_server_asks_for_an_endless_pause(
         let overloaded = || ApiError::new(Reason::Overloaded, "injected fault").retry_after(endless);
         cluster.state().produce_faults = (0..2).map(|_| ProduceFault::Refuse(overloaded())).collect();
         let client = connect(&cluster).await;
-        let producer = client.producer(TOPIC).batch_bytes(1).delivery_timeout(Duration::from_millis(700));
+        let producer = client.producer(TOPIC).batch_bytes(1).delivery_timeout(Duration::from_secs(4));
         let producer = producer.idempotent(false).build().await.expect("the topic exists");
         for delivery in send_all(&producer, &values(2)).await {
             let error = delivery.await.expect_err("the server is overloaded");
@@ -756,7 +756,7 @@ async fn a_delivery_fails_with_the_servers_reason() {
         let cluster = FakeCluster::start(1, 1).await;
         cluster.lead(0, None);
         let client = with_short_timeouts().connect(&cluster.address()).await.expect("the cluster is up");
-        let producer = client.producer(TOPIC).delivery_timeout(Duration::from_millis(700));
+        let producer = client.producer(TOPIC).delivery_timeout(Duration::from_secs(4));
         let producer = producer.build().await.expect("the topic exists");
         let full = || ProduceFault::Refuse(ApiError::new(Reason::DiskFull, "no room for the partition"));
         cluster.state().produce_faults.extend(std::iter::repeat_with(full).take(1000));

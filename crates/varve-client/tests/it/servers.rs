@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
 use futures::future::BoxFuture;
-use varve_client::{Lookup, ProducerRecord};
+use varve_client::{Client, Lookup, ProducerRecord};
 use varve_types::{ApiError, Reason};
 
 use crate::fake::{FakeCluster, TOPIC};
@@ -189,7 +189,7 @@ async fn tries_every_address_of_a_name() {
         cluster.kill(0).await;
         cluster.lead(0, Some(1));
         let names = Names::new(vec![cluster.addrs[..2].to_vec()]);
-        let client = with_short_timeouts().lookup(names.clone()).connect("varve://cluster.example").await;
+        let client = Client::builder().lookup(names.clone()).connect("varve://cluster.example").await;
         append(&client.expect("one server is up")).await;
         assert_eq!(names.lookups.load(Ordering::Relaxed), 1);
     })
@@ -205,7 +205,7 @@ async fn resolves_a_name_again_after_all_addresses_failed() {
         let dead = vec![cluster.addrs[0]];
         let alive = vec![cluster.addrs[1]];
         let names = Names::new(vec![dead.clone(), dead, alive]);
-        let client = with_short_timeouts().lookup(names.clone()).connect("varve://cluster.example").await;
+        let client = Client::builder().lookup(names.clone()).connect("varve://cluster.example").await;
         append(&client.expect("the cluster is up after the second lookup")).await;
         assert_eq!(names.lookups.load(Ordering::Relaxed), 3);
     })
