@@ -15,7 +15,7 @@ use varve_gossip::{MemoryNetwork, Tags};
 use varve_server::{ClusterError, Discovery, FatalError, Node, NodeConfig, StartError};
 use varve_types::{Reason, meta};
 
-use crate::support::{TOPIC, config, connect, consume_from, env_on, refused, values, within};
+use crate::support::{TOPIC, config, connect, consume_from, env_on, free_addr, refused, values, within};
 use crate::test_cluster::{TestCluster, unforwarded, until};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -59,6 +59,9 @@ async fn unforwarded_request_fails_with_the_leader_address() {
     cluster.create(3).await;
     let leader = cluster.leader().await;
     let follower = (1..=3).find(|number| *number != leader).unwrap();
+    // The topic is created before each replica has heard from the leader.
+    cluster.produce(leader, "first").await;
+    cluster.stored(follower, 1).await;
     let mut log = cluster.member(follower).log.clone();
     let error = refused(within(log.produce(unforwarded(values(&["v"])))).await, Reason::NotLeader);
     assert_eq!(error.number(meta::LEADER_ID), Some(cluster.member(leader).node.identity().node_id.get()));
@@ -278,7 +281,11 @@ async fn decommissioned_node_loses_its_replicas_and_leaves() {
     let mut left = cluster.member(leaver).cluster.clone();
     refused(within(left.get_cluster_health(v1::GetClusterHealthRequest {})).await, Reason::ShuttingDown);
     cluster.kill_and_wait_for_leader(leaver).await;
-    assert!(cluster.servers().await.iter().all(|server| server.id != id));
+    until(async || {
+        let servers = cluster.servers().await;
+        (servers.iter().all(|server| server.id != id), servers)
+    })
+    .await;
     cluster.until_healthy().await;
     let partition = cluster.describe(TOPIC).await.partitions.remove(0);
     assert!(!partition.replicas.contains(&id), "{partition:?}");
@@ -300,11 +307,10 @@ async fn nodes_without_bootstrap_wait_for_init_cluster() {
     let settings = |number: u16| {
         let gossip_addr = SocketAddr::from(([127, 0, 0, 1], number));
         let membership = gossip.join(format!("node-{number}"), gossip_addr, Tags::new());
-        let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
         NodeConfig {
             node_name: format!("node-{number}"),
             bootstrap: false,
-            rpc_addr: port,
+            rpc_addr: free_addr(),
             discovery: Discovery::Given(Arc::new(membership)),
             ..config()
         }
@@ -341,7 +347,7 @@ async fn nodes_without_bootstrap_wait_for_init_cluster() {
 #[tokio::test(flavor = "multi_thread")]
 async fn bootstrapping_node_is_starting_and_not_uninitialized() {
     let membership = MemoryNetwork::new().join("node-1", SocketAddr::from(([127, 0, 0, 1], 1)), Tags::new());
-    let rpc_addr = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let rpc_addr = free_addr();
     let settings = NodeConfig { rpc_addr, discovery: Discovery::Given(Arc::new(membership)), ..config() };
     assert!(settings.bootstrap);
     let disk = FaultyDisk::new(1);

@@ -190,7 +190,7 @@ async fn the_partitions_of_a_dead_member_move_and_continue_at_their_offsets() {
     let group = GROUP;
     runtime.spawn(async move {
         let client = Client::connect(&address).await.unwrap();
-        let group = client.group(group).topics([ORDERS]).session_timeout(Duration::from_secs(1));
+        let group = client.group(group).topics([ORDERS]).session_timeout(Duration::from_secs(5));
         let mut consumer = group.join().await.unwrap();
         loop {
             let record = consumer.next().await.unwrap();

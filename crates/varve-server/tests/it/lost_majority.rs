@@ -14,7 +14,7 @@ use varve_server::{ClusterError, FatalError, Node, NodeConfig, StartError};
 use varve_types::Reason;
 
 use crate::groups::client;
-use crate::support::{TOPIC, within};
+use crate::support::{TOPIC, free_addr, within};
 use crate::test_cluster::{TestCluster, until};
 
 const GROUP: &str = "billing";
@@ -127,7 +127,7 @@ async fn remaining_server_follows_the_one_that_continues_without_a_restart() {
 async fn starting_server_continues_without_the_others() {
     let mut cluster = TestCluster::start(3).await;
     (1..=3).for_each(|number| cluster.kill(number));
-    let rpc_addr = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let rpc_addr = free_addr();
     let settings = NodeConfig { rpc_addr, ..cluster.settings(1) };
     let starting = tokio::spawn(Node::start(cluster.env(1), settings));
     let channel = Endpoint::from_shared(format!("http://{rpc_addr}")).unwrap().connect_lazy();

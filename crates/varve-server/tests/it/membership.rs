@@ -344,10 +344,12 @@ async fn unreachable_node_does_not_block_others_from_joining() {
         (replicas == sound && partition.leaving.is_empty(), partition)
     })
     .await;
-    let health = cluster.health(3).await;
-    let says_so =
-        health.problems.iter().any(|problem| problem.contains("node-2") && problem.contains(&nowhere));
-    assert!(says_so, "{health:?}");
+    until(async || {
+        let health = cluster.health(3).await;
+        let names_it = |problem: &String| problem.contains("node-2") && problem.contains(&nowhere);
+        (health.problems.iter().any(names_it), health)
+    })
+    .await;
     cluster.kill_and_wait_for_leader(1).await;
     cluster.produce(3, "new").await;
     assert_eq!(cluster.values(4, 2).await, ["kept", "new"]);

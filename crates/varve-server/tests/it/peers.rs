@@ -270,7 +270,11 @@ async fn clients_cannot_lock_out_a_node_that_joins() {
     certificates.secure(&mut settings);
     let node = within(Node::start(env_on(&FaultyDisk::new(1)), settings)).await.unwrap();
     let connect_client = async |name: &str| cluster(&node, certificates.client(name)).await;
-    let _open = [connect_client("writer").await, connect_client("reader").await];
+    let mut open = [connect_client("writer").await, connect_client("reader").await];
+    // The node has counted a connection once it answers on it.
+    for client in &mut open {
+        within(client.get_servers(v1::GetServersRequest {})).await.unwrap();
+    }
     let mut late = connect_client("root").await;
     let error = refused(within(late.get_servers(v1::GetServersRequest {})).await, Reason::Overloaded);
     assert!(error.message.contains("the limit of 2 connections"), "{error}");

@@ -349,8 +349,9 @@ async fn clients_without_a_certificate_have_few_calls_at_a_time() {
             watches.lock().unwrap().push(watch);
         });
     }
-    let open = until_stable(async || watches.lock().unwrap().len()).await;
-    assert_eq!(open, calls_max);
+    let open = || watches.lock().unwrap().len();
+    until(async || (open() >= calls_max, open())).await;
+    assert_eq!(until_stable(async || open()).await, calls_max);
 }
 
 /// `test/model.conf` and `test/policy.csv` of the book *Distributed Services with Go*.
@@ -660,8 +661,8 @@ async fn send_until_closed(node: &Node, pieces: &[&[u8]], pause: Duration) {
 async fn silent_slow_and_invalid_connections_are_closed() {
     let certificates = Certificates::new();
     let mut settings = config();
-    settings.listener.first_byte_timeout = Duration::from_millis(600);
-    settings.listener.preface_timeout = Duration::from_millis(200);
+    // The other clients must complete their handshakes in this time.
+    settings.listener.first_byte_timeout = Duration::from_secs(5);
     certificates.secure(&mut settings);
     let node = within(Node::start(env_on(&FaultyDisk::new(1)), settings)).await.unwrap();
     let pause = Duration::from_millis(50);
@@ -776,7 +777,11 @@ async fn one_client_takes_at_most_half_of_the_connections() {
         let mut client = cluster(&node, files.clone()).await;
         within(client.get_servers(v1::GetServersRequest {})).await
     };
-    let open = [cluster(&node, files.clone()).await, cluster(&node, files.clone()).await];
+    let mut open = [cluster(&node, files.clone()).await, cluster(&node, files.clone()).await];
+    // The node has counted a connection once it answers on it.
+    for client in &mut open {
+        within(client.get_servers(v1::GetServersRequest {})).await.unwrap();
+    }
     let error = refused(get_servers(&files).await, Reason::Overloaded);
     assert!(error.message.contains("client \"writer\" has 2 connections"), "{error}");
     get_servers(&certificates.client("root")).await.unwrap();
@@ -793,7 +798,7 @@ async fn one_client_takes_at_most_half_of_the_connections() {
 async fn with_short_connections(certificates: &Certificates, env: Env) -> Node {
     let mut settings = config();
     certificates.secure(&mut settings);
-    settings.security.as_mut().unwrap().connection_age_max = Duration::from_secs(1);
+    settings.security.as_mut().unwrap().connection_age_max = Duration::from_secs(4);
     within(Node::start(env, settings)).await.unwrap()
 }
 

@@ -1,6 +1,8 @@
 //! A test node, and common requests.
 
 use std::future::Future;
+use std::hash::{BuildHasher, RandomState};
+use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,6 +47,17 @@ pub(crate) fn config() -> NodeConfig {
     config.bootstrap = true;
     config.segment_bytes = 1024 * 1024;
     config
+}
+
+/// An address for a node that a test must reach before it has started. The port is not an ephemeral one, which another
+/// socket could take before the node binds it.
+pub(crate) fn free_addr() -> SocketAddr {
+    loop {
+        let port = 10_000 + RandomState::new().hash_one(0) % 20_000;
+        if let Ok(listener) = TcpListener::bind(format!("127.0.0.1:{port}")) {
+            return listener.local_addr().unwrap();
+        }
+    }
 }
 
 /// The segments of partition 0 of [`TOPIC`], oldest first, if this was the first topic.

@@ -137,9 +137,14 @@ async fn every_node_rejects_reads_with_the_id_of_a_deleted_topic() {
     cluster.create(1).await;
     cluster.produce(1, "new").await;
     for member in cluster.members.values() {
+        // The node that does not lead the controller applies the changes later.
+        let new = until(async || {
+            let id = cluster.describe_by(member, TOPIC).await.id;
+            (id != former, id)
+        })
+        .await;
         let error =
             refused(within(member.log.clone().consume(of_topic(&former))).await, Reason::TopicRecreated);
-        let new = cluster.describe_by(member, TOPIC).await.id;
         assert_eq!(error.get(meta::TOPIC_ID), Some(new.as_str()));
         let read = within(member.log.clone().consume(of_topic(&new))).await.unwrap().into_inner();
         assert_eq!(read.records.len(), 1);
