@@ -1,5 +1,6 @@
 //! Clusters of `varve dev`, and of servers that are started one by one.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::mpsc::Receiver;
@@ -256,10 +257,14 @@ fn a_cluster_serves_requests_after_the_leader_is_killed() {
 
     run_with_input(&mut dev.varve(&["produce", "events"]), b"after\n").ok();
     assert_eq!(dev.run(&["consume", "events"]).ok().text(), "before\nafter\n");
-    wait_until("the dead node is noticed", || {
-        let described = dev.run(&["topic", "describe", "events"]).ok();
-        described.text().contains("under-replicated (2 of 3 alive)") && described.text().contains(name)
-    });
+    // Any of the others can answer the next commands.
+    for other in members.as_array().unwrap().iter().filter(|member| member["name"] != name) {
+        let address = format!("varve://{}", other["rpc_addr"].as_str().unwrap());
+        wait_until("the dead node is noticed", || {
+            let described = dev.run(&["topic", "describe", "events", "--server", &address]).ok();
+            described.text().contains("under-replicated (2 of 3 alive)") && described.text().contains(name)
+        });
+    }
     let health = dev.run(&["cluster", "health"]).fails(9, "the cluster is not healthy");
     let text = health.text();
     let first = text.lines().nth(1).unwrap();
@@ -452,6 +457,10 @@ fn decommission_moves_all_replicas_and_removes_the_server() {
     assert!(members.as_array().unwrap().iter().all(|member| member["name"] != "node-5"), "{members}");
     assert_eq!(dev.run(&["consume", "events", "-P", "0"]).ok().text(), "a\n");
 
+    // The others accept no replicas, so that the node cannot leave before the command that cancels it.
+    for name in ["node-1", "node-2", "node-3"] {
+        dev.run(&["cluster", "maintenance", name, "--for", "1h"]).ok();
+    }
     dev.run(&["cluster", "decommission", "node-4"]).ok();
     dev.run(&["cluster", "decommission", "node-4", "--cancel"]).ok();
     let members = dev.json(&["cluster", "members"]);
@@ -503,9 +512,12 @@ fn cluster_init_creates_a_cluster_from_waiting_servers() {
     let key = dir.path().join("gossip.key");
     run(&mut varve(&["gossip", "keygen", key.to_str().unwrap()])).ok();
     let host = unused_loopback();
-    let addrs = || -> Vec<String> { (0..3).map(|_| format!("{host}:{}", free_port(host))).collect() };
-    let gossip = addrs();
-    let rpc = addrs();
+    let mut ports = BTreeSet::new();
+    while ports.len() < 6 {
+        ports.insert(free_port(host));
+    }
+    let addrs: Vec<String> = ports.iter().map(|port| format!("{host}:{port}")).collect();
+    let (gossip, rpc) = addrs.split_at(3);
     let join = gossip.join(",");
     // Servers without a cluster are not ready, so the test does not wait for them.
     let _servers: Vec<Process> = (0..3)

@@ -102,7 +102,8 @@ fn forms_keep_invalid_input() {
 fn charts_show_what_happened_before_the_console_started() {
     let dir = tempfile::tempdir().unwrap();
     let server = Server::start(dir.path());
-    server.produce(&["t"], &b"a\n".repeat(70));
+    // One batch, so that the records are in the same interval.
+    server.produce(&["t", "--linger", "1h"], &b"a\n".repeat(70));
     let console = Console::start(&server);
     // The average of an interval of ten seconds.
     crate::support::wait_until("the chart has the records", || console.get("/").contains(">7.0</td>"));

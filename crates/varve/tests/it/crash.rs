@@ -1,10 +1,11 @@
 //! Servers that are killed or stopped while clients produce.
 
 use std::fs::File;
+use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
-use crate::support::{Process, Server, run, wait_until};
+use crate::support::{Process, Server, free_port, run, wait_until};
 
 /// Lines of the produced file, which has about 30 MB.
 const LINES: usize = 250_000;
@@ -19,7 +20,8 @@ fn acknowledged_records_survive_a_killed_server() {
     let mut server = Server::start(&data);
 
     let mut command = server.varve(&["produce", "events", "-o", "json", "--timeout", "10s"]);
-    command.arg(&file).stderr(Stdio::null()).stdout(Stdio::piped());
+    // Standard input stays open, so that the command cannot end before the signal.
+    command.arg(&file).arg("-").stdin(Stdio::piped()).stderr(Stdio::null()).stdout(Stdio::piped());
     let mut produce = Process::spawn(&mut command);
     let stdout = produce.stdout();
     wait_until("the file is being produced", || server.end_offset("events") >= KILL_AFTER_RECORDS);
@@ -45,8 +47,9 @@ fn produce_survives_a_server_restart_without_duplicates() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data");
     let (file, text) = lines_file(dir.path());
-    let mut server = Server::start(&data);
-    let port = server.port().to_owned();
+    // Other sockets could take an ephemeral port while the server is down.
+    let port = free_port(Ipv4Addr::LOCALHOST).to_string();
+    let mut server = Server::start_with(&data, &["--rpc-port", &port]);
 
     let mut command = server.varve(&["produce", "events", "-o", "json", "--timeout", "100s"]);
     command.arg(&file).stderr(Stdio::null()).stdout(Stdio::piped());

@@ -115,7 +115,8 @@ fn an_idle_timeout_exits_with_8() {
     let dir = tempfile::tempdir().unwrap();
     let server = Server::start(dir.path());
     server.produce(&["events"], b"a\n");
-    let idle = server.run(&["consume", "events", "--follow", "--idle-timeout", "200ms"]);
+    // The timeout also applies while the command waits for the first record.
+    let idle = server.run(&["consume", "events", "--follow", "--idle-timeout", "5s"]);
     assert_eq!(idle.fails(8, "had no new record").text(), "a\n");
 }
 

@@ -35,26 +35,31 @@ const _: () = assert!(PHASE_APPENDS > load::IN_FLIGHT_MAX);
 
 /// Lines of the produced file, which has about 12 MB.
 const LINES: usize = 100_000;
-/// Records after which the leader is killed, long before the end of the file.
+/// Records after which the leader is killed. The first third of the file has more.
 const KILL_AFTER_RECORDS: u64 = 10_000;
 
 #[test]
 fn produce_survives_leader_kills() {
     let mut fleet = Fleet::with_topic(TOPIC);
     fleet.create_topic("big");
-    let file = fleet.path("big.log");
     let text = big_log();
-    std::fs::write(&file, &text).unwrap();
+    let (first, rest) = text.split_at(text.len() / 3);
+    let (second, third) = rest.split_at(rest.len() / 2);
     let load = Load::start(&fleet, TOPIC);
     load.wait_for_appends(PHASE_APPENDS);
 
     let mut produce = fleet.varve(&["produce", "big", "-o", "json", "--timeout", "100s"]);
-    let mut produce = Process::spawn(produce.arg(&file).stdout(Stdio::piped()).stderr(Stdio::null()));
+    // It gets its input in parts, so that it cannot end before the fault.
+    let mut produce =
+        Process::spawn(produce.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()));
     let stdout = produce.stdout();
+    produce.write_stdin(first);
     wait_until("the file is being produced", || end_offset(&fleet, "big") >= KILL_AFTER_RECORDS);
     let leader = fleet.leader_of("big");
-    assert!(produce.runs(), "the produce ended before the fault");
+    produce.write_stdin(second);
     fleet.kill(&[&leader]);
+    produce.write_stdin(third);
+    produce.end_stdin();
     load.wait_for_appends(PHASE_APPENDS);
     print_gap(&load, "after the kill of a leader");
     fleet.start(&leader);

@@ -180,9 +180,14 @@ fn one_produce_is_one_trace_from_the_client_to_the_followers_disk() {
     wait_until("spans of client and server are in one trace", || collector.spans().iter().any(is_answered));
 
     let mut consume = dev.varve(&["consume", "events", "--from", "start", "-n", "1"]);
-    assert_eq!(run(consume.env("OTEL_EXPORTER_OTLP_ENDPOINT", &endpoint)).ok().text(), "traced\n");
+    consume.env("OTEL_EXPORTER_OTLP_ENDPOINT", &endpoint);
     let is_linked = |span: &Span| span.name == "consume" && span.linked.contains(&produced.trace);
-    wait_until("the consumer's span arrives", || collector.spans().iter().any(is_linked));
+    // This command can drop its spans too.
+    let sends_span = |_| {
+        assert_eq!(run(&mut consume).ok().text(), "traced\n");
+        collector.spans().iter().any(is_linked)
+    };
+    assert!((0..5).any(sends_span), "one of five commands sends a span that links to the produce");
     wait_until("metrics arrive", || {
         collector.metrics.lock().unwrap().contains("varve.commit.stage.duration")
     });
