@@ -10,11 +10,11 @@ use hyper_util::rt::TokioIo;
 use tonic::transport::{Channel, Endpoint};
 use varve_env::Blocking;
 use varve_env::net::{BatchedWrites, BoxStream, Network};
-use varve_tls::{ClientTls, HandshakeError};
+use varve_tls::{ClientTls, HandshakeError, ReadInterceptor};
 use varve_types::{ApiError, Reason};
 
 use crate::ClientBuilder;
-use crate::tls_detection::{LastTlsRejection, PlaintextStream, TlsStream};
+use crate::tls_detection::{AlertDetector, LastTlsRejection, PlaintextStream};
 
 /// HTTP/2 flow control window of one stream, in bytes: enough for a fast read over a link with high latency.
 const STREAM_WINDOW_BYTES: u32 = 8 * 1024 * 1024;
@@ -100,7 +100,7 @@ impl Connector {
         };
         reload(self.blocking, tls.clone()).await;
         let stream = tls.connect(&self.authority, stream).await.map_err(handshake_error)?;
-        Ok(Box::new(TlsStream::new(stream, self.tls_rejection.clone())))
+        Ok(Box::new(AlertDetector(self.tls_rejection.clone()).intercept(stream)))
     }
 }
 

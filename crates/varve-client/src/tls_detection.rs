@@ -10,7 +10,7 @@ use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use varve_env::net::BoxStream;
-use varve_tls::HandshakeError;
+use varve_tls::{HandshakeError, ReadInterceptor};
 
 /// Start of a TLS alert: content type and major version (RFC 8446, section 5.1). As an HTTP/2 frame header it
 /// would announce more than a megabyte, which no server sends first.
@@ -63,17 +63,8 @@ pub(crate) struct PlaintextStream {
     failed: Option<io::Error>,
 }
 
-/// A TLS connection that detects alerts.
-pub(crate) struct TlsStream<S> {
-    stream: S,
-    tls_rejection: LastTlsRejection,
-}
-
-impl<S> TlsStream<S> {
-    pub(crate) fn new(stream: S, tls_rejection: LastTlsRejection) -> Self {
-        Self { stream, tls_rejection }
-    }
-}
+/// Detects alerts on a TLS connection.
+pub(crate) struct AlertDetector(pub(crate) LastTlsRejection);
 
 impl PlaintextStream {
     pub(crate) fn new(stream: BoxStream, tls_rejection: LastTlsRejection) -> Self {
@@ -144,17 +135,18 @@ impl AsyncRead for PlaintextStream {
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for TlsStream<S> {
+impl ReadInterceptor for AlertDetector {
     fn poll_read(
-        mut self: Pin<&mut Self>,
+        &mut self,
+        stream: Pin<&mut impl AsyncRead>,
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let read = Pin::new(&mut self.stream).poll_read(cx, buf);
+        let read = stream.poll_read(cx, buf);
         if let Poll::Ready(Err(error)) = &read
             && let Some(reason) = HandshakeError::find(error)
         {
-            self.tls_rejection.set(Some(TlsRejection::Aborted(reason)));
+            self.0.set(Some(TlsRejection::Aborted(reason)));
         }
         read
     }
@@ -171,32 +163,6 @@ impl AsyncWrite for PlaintextStream {
         bufs: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         self.poll_write_with(cx, |stream, cx| stream.poll_write_vectored(cx, bufs))
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.stream.is_write_vectored()
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(cx)
-    }
-}
-
-impl<S: AsyncWrite + Unpin> AsyncWrite for TlsStream<S> {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(cx, buf)
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bufs: &[io::IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write_vectored(cx, bufs)
     }
 
     fn is_write_vectored(&self) -> bool {

@@ -11,9 +11,9 @@ use std::time::Duration;
 use crate::PeerNetwork;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, ReadBuf};
 use varve_env::net::{BoxStream, Listener, Network};
-use varve_tls::{HandshakeError, ServerTls, VerifiedCertificate};
+use varve_tls::{HandshakeError, ReadInterceptor, ServerTls, VerifiedCertificate};
 
 /// Checks whether a certificate of the CA for nodes belongs to the node with this id. Returns the reason if
 /// not.
@@ -52,7 +52,7 @@ impl PeerNetwork for TlsPeerNetwork {
                 .map_err(|reason| HandshakeError::Untrusted { reason }.into_io())?;
             let tls = self.tls.clone();
             let rejected = async move { tls.until_rejected(&certificate).await }.boxed();
-            Ok(Box::new(UntilRejected { stream, rejected }) as BoxStream)
+            Ok(Box::new(UntilRejected(rejected).intercept(stream)) as BoxStream)
         }
         .boxed()
     }
@@ -68,51 +68,23 @@ impl fmt::Debug for TlsPeerNetwork {
     }
 }
 
-/// A connection whose reads fail once the certificate of the other side is rejected. A node whose certificate was revoked
-/// would otherwise continue to receive records.
-struct UntilRejected<S> {
-    stream: S,
-    rejected: BoxFuture<'static, String>,
-}
+/// Lets reads fail once the certificate of the other side is rejected. A node whose certificate was revoked would otherwise
+/// continue to receive records.
+struct UntilRejected(BoxFuture<'static, String>);
 
-impl<S: AsyncRead + Unpin> AsyncRead for UntilRejected<S> {
+impl ReadInterceptor for UntilRejected {
     fn poll_read(
-        mut self: Pin<&mut Self>,
+        &mut self,
+        stream: Pin<&mut impl AsyncRead>,
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if let Poll::Ready(reason) = self.rejected.poll_unpin(cx) {
+        if let Poll::Ready(reason) = self.0.poll_unpin(cx) {
             // Later reads fail too.
-            self.rejected = std::future::ready(reason.clone()).boxed();
+            self.0 = std::future::ready(reason.clone()).boxed();
             return Poll::Ready(Err(HandshakeError::Untrusted { reason }.into_io()));
         }
-        Pin::new(&mut self.stream).poll_read(cx, buf)
-    }
-}
-
-impl<S: AsyncWrite + Unpin> AsyncWrite for UntilRejected<S> {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(cx, buf)
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bufs: &[io::IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write_vectored(cx, bufs)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.stream.is_write_vectored()
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(cx)
+        stream.poll_read(cx, buf)
     }
 }
 

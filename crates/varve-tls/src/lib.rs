@@ -14,14 +14,14 @@ pub mod cert;
 mod client;
 mod error;
 mod files;
-mod prefixed;
+mod intercept;
 mod server;
 mod verify;
 
 pub use client::{ClientTls, ClientTlsSettings};
 pub use error::{HandshakeError, TlsError};
 pub use files::{TLS_FILE_BYTES_MAX, TlsFiles};
-pub use prefixed::Prefixed;
+pub use intercept::{Intercepted, Prefix, Prefixed, ReadInterceptor};
 pub use rustls;
 pub use server::{Accepted, Alpn, ServerTls, ServerTlsSettings, TlsVersion};
 pub use tokio_rustls::TlsStream;

@@ -1,4 +1,4 @@
-//! A stream whose first bytes were read already.
+//! Streams that read in a special way, and write as usual.
 
 use bytes::{Buf, Bytes};
 use std::io::{self, IoSlice};
@@ -6,36 +6,67 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// A stream with a prefix that is read first: bytes that were already read to detect the protocol.
-#[derive(Debug)]
-pub struct Prefixed<S> {
-    prefix: Bytes,
-    stream: S,
+/// Changes or observes the reads of a stream.
+pub trait ReadInterceptor: Sized + Unpin {
+    /// Replaces [`AsyncRead::poll_read`] of `stream`.
+    fn poll_read(
+        &mut self,
+        stream: Pin<&mut impl AsyncRead>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>>;
+
+    /// Returns a stream whose reads pass this interceptor.
+    fn intercept<S>(self, stream: S) -> Intercepted<S, Self> {
+        Intercepted { stream, interceptor: self }
+    }
 }
+
+/// A stream with a [`ReadInterceptor`].
+#[derive(Debug)]
+pub struct Intercepted<S, I> {
+    stream: S,
+    interceptor: I,
+}
+
+/// A stream with a prefix that is read first: bytes that were already read to detect the protocol.
+pub type Prefixed<S> = Intercepted<S, Prefix>;
+
+/// The unread rest of the prefix of a [`Prefixed`] stream.
+#[derive(Debug)]
+pub struct Prefix(Bytes);
 
 impl<S> Prefixed<S> {
     /// Puts `prefix` before the rest of `stream`.
     pub fn new(prefix: Bytes, stream: S) -> Self {
-        Self { prefix, stream }
+        Prefix(prefix).intercept(stream)
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Prefixed<S> {
+impl ReadInterceptor for Prefix {
     fn poll_read(
-        mut self: Pin<&mut Self>,
+        &mut self,
+        stream: Pin<&mut impl AsyncRead>,
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if self.prefix.has_remaining() && buf.remaining() > 0 {
-            let len = self.prefix.len().min(buf.remaining());
-            buf.put_slice(&self.prefix.split_to(len));
+        if self.0.has_remaining() && buf.remaining() > 0 {
+            let len = self.0.len().min(buf.remaining());
+            buf.put_slice(&self.0.split_to(len));
             return Poll::Ready(Ok(()));
         }
-        Pin::new(&mut self.stream).poll_read(cx, buf)
+        stream.poll_read(cx, buf)
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Prefixed<S> {
+impl<S: AsyncRead + Unpin, I: ReadInterceptor> AsyncRead for Intercepted<S, I> {
+    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let Self { stream, interceptor } = self.get_mut();
+        interceptor.poll_read(Pin::new(stream), cx, buf)
+    }
+}
+
+impl<S: AsyncWrite + Unpin, I: Unpin> AsyncWrite for Intercepted<S, I> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.stream).poll_write(cx, buf)
     }
