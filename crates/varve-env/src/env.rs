@@ -1,9 +1,8 @@
 //! [`Env`]: the clock, disk, network and other interfaces through which a node uses its environment.
 
-use crate::disk::{Disk, RealDisk};
 use crate::net::{Network, TcpNetwork};
 use crate::telemetry::Telemetry;
-use crate::{Blocking, Entropy, Spawn, SystemClock, SystemEntropy, ThreadSpawn, WallClock};
+use crate::{Blocking, Entropy, SystemClock, SystemEntropy, WallClock};
 use std::sync::Arc;
 
 /// The environment of a node. Created once by the composition root or the simulation, and passed down.
@@ -14,11 +13,13 @@ pub struct Env {
     /// Random numbers.
     pub entropy: Arc<dyn Entropy>,
     /// Starts workers.
-    pub spawn: Arc<dyn Spawn>,
+    #[cfg(feature = "server")]
+    pub spawn: Arc<dyn crate::Spawn>,
     /// How blocking calls are made.
     pub blocking: Blocking,
     /// Files.
-    pub disk: Arc<dyn Disk>,
+    #[cfg(feature = "server")]
+    pub disk: Arc<dyn crate::disk::Disk>,
     /// Sockets.
     pub network: Arc<dyn Network>,
     /// Metrics and traces.
@@ -32,9 +33,11 @@ impl Env {
         Self {
             clock: Arc::new(SystemClock),
             entropy: Arc::new(SystemEntropy),
-            spawn: Arc::new(ThreadSpawn),
+            #[cfg(feature = "server")]
+            spawn: Arc::new(crate::ThreadSpawn),
             blocking: Blocking::Pool,
-            disk: Arc::new(RealDisk),
+            #[cfg(feature = "server")]
+            disk: Arc::new(crate::disk::RealDisk),
             network: Arc::new(TcpNetwork),
             telemetry: Telemetry::off(),
         }

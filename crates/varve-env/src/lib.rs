@@ -5,12 +5,13 @@
 //! and need no wrapper. Everything else (the wall clock, entropy, threads, sockets, files) is part of
 //! [`Env`].
 //!
-//! The feature `testing` adds the implementations for tests and simulation, such as an in-memory disk with
-//! fault injection.
+//! Files and workers need the feature `server`. The feature `testing` adds the implementations for tests and
+//! simulation, such as an in-memory disk with fault injection.
 //!
 //! This crate must not depend on the crates that use these interfaces. Start reading at [`Env`], then [`disk`].
 
 mod clock;
+#[cfg(feature = "server")]
 pub mod disk;
 mod entropy;
 mod env;
@@ -20,11 +21,15 @@ mod spawn;
 pub mod telemetry;
 #[cfg(any(test, feature = "testing"))]
 mod testing;
+#[cfg(feature = "server")]
+mod worker;
 
 pub use clock::{SystemClock, WallClock, sleep_until};
 pub use entropy::{Entropy, SystemEntropy};
 pub use env::Env;
 pub use log_limiter::{LOG_INTERVAL, LogLimiter, ReportedError};
-pub use spawn::{Blocking, Spawn, ThreadSpawn, WorkerHandle, spawn_task};
+pub use spawn::{Blocking, spawn_task};
 #[cfg(any(test, feature = "testing"))]
 pub use testing::{ManualClock, SeededEntropy, TaskSpawn};
+#[cfg(feature = "server")]
+pub use worker::{Spawn, ThreadSpawn, WorkerHandle};

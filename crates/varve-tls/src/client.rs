@@ -1,17 +1,27 @@
 //! The client side of TLS.
 
 use crate::files::{TlsFiles, certified_key, parse_certificates, parse_certified_key, root_store, roots};
-use crate::server::client_config;
-use crate::{Alpn, CLIENT_READ_BYTES, HandshakeError, Prefixed, TlsError, buffered};
+use crate::{HandshakeError, Prefixed, TlsError, buffered};
 use bytes::Bytes;
-use rustls::ClientConfig;
-use rustls::pki_types::ServerName;
+use rustls::client::{Resumption, WebPkiServerVerifier};
+use rustls::crypto::aws_lc_rs;
+use rustls::pki_types::{CertificateRevocationListDer, ServerName};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{ClientConfig, RootCertStore};
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, PoisonError, RwLock};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, BufReader};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
+
+/// Bytes that a client reads from a connection with one system call. As long as unread data fills the socket's buffer,
+/// the server cannot send more. So the client takes all of it before it decrypts the first record, which makes reads over
+/// loopback 1.5 times as fast.
+const CLIENT_READ_BYTES: usize = 256 * 1024;
+
+/// The name of HTTP/2 in ALPN (RFC 7301).
+pub(crate) const ALPN_HTTP2: &[u8] = b"h2";
 
 /// Settings of a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -80,7 +90,7 @@ impl ClientTls {
     /// are replaced by HTTP/2.
     #[must_use]
     pub fn from_config(mut config: ClientConfig) -> Self {
-        config.alpn_protocols = vec![Alpn::HTTP2.to_vec()];
+        config.alpn_protocols = vec![ALPN_HTTP2.to_vec()];
         Self::new(Source::Memory, Arc::new(config), None)
     }
 
@@ -147,6 +157,38 @@ fn read(files: &TlsFiles) -> Result<Arc<ClientConfig>, TlsError> {
 
 fn read_anonymous(ca: &Path) -> Result<Arc<ClientConfig>, TlsError> {
     client_config(None, ca, roots(ca)?, &[])
+}
+
+/// Creates a client configuration that trusts the CAs in `ca`, optionally with a client certificate.
+pub(crate) fn client_config(
+    certificate: Option<&Arc<CertifiedKey>>,
+    ca: &Path,
+    roots: Arc<RootCertStore>,
+    lists: &[CertificateRevocationListDer<'static>],
+) -> Result<Arc<ClientConfig>, TlsError> {
+    let unusable =
+        |reason: &dyn fmt::Display| TlsError::Unusable { file: ca.to_owned(), reason: reason.to_string() };
+    let provider = Arc::new(aws_lc_rs::default_provider());
+    let verifier = WebPkiServerVerifier::builder_with_provider(roots, Arc::clone(&provider))
+        .with_crls(lists.iter().cloned())
+        .allow_unknown_revocation_status()
+        .enforce_revocation_expiration()
+        .build()
+        .map_err(|error| unusable(&error))?;
+    let config = ClientConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .map_err(|error| unusable(&error))?
+        .dangerous()
+        .with_custom_certificate_verifier(verifier);
+    let mut config = match certificate {
+        Some(certificate) => {
+            config.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(Arc::clone(certificate))))
+        }
+        None => config.with_no_client_auth(),
+    };
+    config.alpn_protocols = vec![ALPN_HTTP2.to_vec()];
+    config.resumption = Resumption::disabled();
+    Ok(Arc::new(config))
 }
 
 /// The host in `host:port`, as a server name.

@@ -8,9 +8,8 @@ use std::sync::Arc;
 use rustls::RootCertStore;
 use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer, pem};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem};
 use rustls::sign::CertifiedKey;
-use x509_parser::prelude::{CertificateRevocationList, FromDer, ParsedExtension, X509Certificate};
 use zeroize::Zeroizing;
 
 use crate::TlsError;
@@ -103,63 +102,6 @@ pub(crate) fn root_store(
     Ok(Arc::new(roots))
 }
 
-/// Loads the revocation lists from a file; at least one. Also returns the earliest expiry, in seconds since 1970.
-///
-/// A list that would silently have no effect is an error: one that no CA in `ca_files` has signed, or one that follows
-/// a list of the same CA for the same certificates. A CA can divide its certificates into parts, each with its own
-/// list.
-pub(crate) fn load_revocation_lists(
-    file: &Path,
-    ca_files: [&Path; 2],
-) -> Result<(Vec<CertificateRevocationListDer<'static>>, Option<i64>), TlsError> {
-    let bytes = read(file)?;
-    let lists: Result<Vec<_>, _> = CertificateRevocationListDer::pem_slice_iter(&bytes).collect();
-    let lists = at_least_one(file, "revocation list", lists)?;
-    let authorities = [certificates(ca_files[0])?, certificates(ca_files[1])?].concat();
-    let unusable = |reason: String| TlsError::Unusable { file: file.to_owned(), reason };
-    let mut earliest_expiry = None;
-    // The issuer and the part of each list so far.
-    let mut earlier: Vec<(&[u8], Option<Vec<u8>>)> = Vec::new();
-    for list in &lists {
-        let (_, parsed) = CertificateRevocationList::from_der(list.as_ref())
-            .map_err(|_| unusable("malformed revocation list".to_owned()))?;
-        let has_signed = |der: &CertificateDer<'_>| {
-            X509Certificate::from_der(der).is_ok_and(|(_, authority)| {
-                authority.subject() == parsed.issuer()
-                    && parsed.verify_signature(authority.public_key()).is_ok()
-            })
-        };
-        if !authorities.iter().any(has_signed) {
-            return Err(unusable(format!(
-                "no CA in {} or {} has signed the revocation list of {}",
-                ca_files[0].display(),
-                ca_files[1].display(),
-                parsed.issuer()
-            )));
-        }
-        // The distribution point identifies the part. Without one, the list is complete.
-        let part = parsed.extensions().iter().find_map(|extension| match extension.parsed_extension() {
-            ParsedExtension::IssuingDistributionPoint(_) => Some(extension.value.to_vec()),
-            _ => None,
-        });
-        // For each certificate, rustls uses the first list of its CA, or of its part.
-        let issuer = parsed.tbs_cert_list.issuer.as_raw();
-        let has_no_effect = earlier.iter().any(|(earlier_issuer, earlier_part)| {
-            *earlier_issuer == issuer && (earlier_part.is_none() || *earlier_part == part)
-        });
-        if has_no_effect {
-            return Err(unusable(format!(
-                "it contains several revocation lists of {}, and only the first one would have an effect: remove the older one",
-                parsed.issuer()
-            )));
-        }
-        earlier.push((issuer, part));
-        let expiry = parsed.next_update().map(|time| time.timestamp());
-        earliest_expiry = [earliest_expiry, expiry].into_iter().flatten().min();
-    }
-    Ok((lists, earliest_expiry))
-}
-
 pub(crate) fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     parse_certificates(file, &read(file)?)
 }
@@ -170,7 +112,7 @@ pub(crate) fn parse_certificates(file: &Path, pem: &[u8]) -> Result<Vec<Certific
     at_least_one(file, "certificate", certificates)
 }
 
-fn at_least_one<T>(
+pub(crate) fn at_least_one<T>(
     file: &Path,
     what: &'static str,
     found: Result<Vec<T>, pem::Error>,

@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 use std::fmt;
 use std::net::Ipv4Addr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
-use rustls::client::{Resumption, WebPkiServerVerifier, verify_server_cert_signed_by_trust_anchor};
+use rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor};
 use rustls::crypto::aws_lc_rs;
-use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, ServerName, UnixTime};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{ClientHello, NoServerSessionStorage, ParsedCertificate, ResolvesServerCert};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
@@ -20,10 +20,13 @@ use tokio::sync::{Mutex, watch};
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 use zeroize::Zeroizing;
 
-use crate::client::{self, server_name};
-use crate::files::{TlsFiles, certificates, certified_key, load_revocation_lists, read, root_store, roots};
-use crate::verify::{EitherVerifier, PeerServerVerifier, client_verifier};
-use crate::{HandshakeError, SERVER_READ_BYTES, TlsError, VerifiedCertificate, buffered};
+use crate::client::{self, ALPN_HTTP2, client_config, server_name};
+use crate::files::{TlsFiles, certificates, certified_key, read, root_store, roots};
+use crate::verify::{EitherVerifier, PeerServerVerifier, client_verifier, load_revocation_lists};
+use crate::{HandshakeError, TlsError, VerifiedCertificate, buffered};
+
+/// Bytes that a server reads from a connection with one system call. It can have thousands of connections.
+const SERVER_READ_BYTES: usize = 32 * 1024;
 
 /// The minimum TLS version.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -380,38 +383,6 @@ fn peer_config(
     Ok(Arc::new(config))
 }
 
-/// Creates a client configuration that trusts the CAs in `ca`, optionally with a client certificate.
-pub(crate) fn client_config(
-    certificate: Option<&Arc<CertifiedKey>>,
-    ca: &Path,
-    roots: Arc<RootCertStore>,
-    lists: &[CertificateRevocationListDer<'static>],
-) -> Result<Arc<ClientConfig>, TlsError> {
-    let unusable =
-        |reason: &dyn fmt::Display| TlsError::Unusable { file: ca.to_owned(), reason: reason.to_string() };
-    let provider = Arc::new(aws_lc_rs::default_provider());
-    let verifier = WebPkiServerVerifier::builder_with_provider(roots, Arc::clone(&provider))
-        .with_crls(lists.iter().cloned())
-        .allow_unknown_revocation_status()
-        .enforce_revocation_expiration()
-        .build()
-        .map_err(|error| unusable(&error))?;
-    let config = ClientConfig::builder_with_provider(provider)
-        .with_protocol_versions(TlsVersion::Tls12.and_above())
-        .map_err(|error| unusable(&error))?
-        .dangerous()
-        .with_custom_certificate_verifier(verifier);
-    let mut config = match certificate {
-        Some(certificate) => {
-            config.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(Arc::clone(certificate))))
-        }
-        None => config.with_no_client_auth(),
-    };
-    config.alpn_protocols = vec![Alpn::HTTP2.to_vec()];
-    config.resumption = Resumption::disabled();
-    Ok(Arc::new(config))
-}
-
 /// Reads each file once.
 fn contents(settings: &ServerTlsSettings) -> Result<Contents, TlsError> {
     let ServerTlsSettings { server, peer, crl, .. } = settings;
@@ -466,7 +437,7 @@ pub enum Alpn {
 
 impl Alpn {
     pub(crate) const PEER: &'static [u8] = b"varve-raft/1";
-    pub(crate) const HTTP2: &'static [u8] = b"h2";
+    pub(crate) const HTTP2: &'static [u8] = ALPN_HTTP2;
     pub(crate) const HTTP1: &'static [u8] = b"http/1.1";
 
     pub(crate) fn of(name: Option<&[u8]>) -> Self {

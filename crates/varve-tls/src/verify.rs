@@ -1,18 +1,23 @@
-//! Certificate verifiers.
+//! Certificate verifiers of a node, and their revocation lists.
 
 use std::fmt;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::aws_lc_rs;
+use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, ServerName, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore, SignatureScheme,
 };
-use x509_parser::prelude::{FromDer, X509Certificate};
+use x509_parser::prelude::{CertificateRevocationList, FromDer, ParsedExtension, X509Certificate};
+
+use crate::TlsError;
+use crate::files::{at_least_one, certificates, read};
 
 /// Accepts client certificates that were issued by one of these CAs and not revoked. Connections without a
 /// certificate are accepted here, and rejected later with an error that the client can read.
@@ -26,6 +31,63 @@ pub(crate) fn client_verifier(
         .allow_unauthenticated();
     // A list only covers its own CA. A CA without a list has revoked nothing.
     builder.allow_unknown_revocation_status().enforce_revocation_expiration().build()
+}
+
+/// Loads the revocation lists from a file; at least one. Also returns the earliest expiry, in seconds since 1970.
+///
+/// A list that would silently have no effect is an error: one that no CA in `ca_files` has signed, or one that follows
+/// a list of the same CA for the same certificates. A CA can divide its certificates into parts, each with its own
+/// list.
+pub(crate) fn load_revocation_lists(
+    file: &Path,
+    ca_files: [&Path; 2],
+) -> Result<(Vec<CertificateRevocationListDer<'static>>, Option<i64>), TlsError> {
+    let bytes = read(file)?;
+    let lists: Result<Vec<_>, _> = CertificateRevocationListDer::pem_slice_iter(&bytes).collect();
+    let lists = at_least_one(file, "revocation list", lists)?;
+    let authorities = [certificates(ca_files[0])?, certificates(ca_files[1])?].concat();
+    let unusable = |reason: String| TlsError::Unusable { file: file.to_owned(), reason };
+    let mut earliest_expiry = None;
+    // The issuer and the part of each list so far.
+    let mut earlier: Vec<(&[u8], Option<Vec<u8>>)> = Vec::new();
+    for list in &lists {
+        let (_, parsed) = CertificateRevocationList::from_der(list.as_ref())
+            .map_err(|_| unusable("malformed revocation list".to_owned()))?;
+        let has_signed = |der: &CertificateDer<'_>| {
+            X509Certificate::from_der(der).is_ok_and(|(_, authority)| {
+                authority.subject() == parsed.issuer()
+                    && parsed.verify_signature(authority.public_key()).is_ok()
+            })
+        };
+        if !authorities.iter().any(has_signed) {
+            return Err(unusable(format!(
+                "no CA in {} or {} has signed the revocation list of {}",
+                ca_files[0].display(),
+                ca_files[1].display(),
+                parsed.issuer()
+            )));
+        }
+        // The distribution point identifies the part. Without one, the list is complete.
+        let part = parsed.extensions().iter().find_map(|extension| match extension.parsed_extension() {
+            ParsedExtension::IssuingDistributionPoint(_) => Some(extension.value.to_vec()),
+            _ => None,
+        });
+        // For each certificate, rustls uses the first list of its CA, or of its part.
+        let issuer = parsed.tbs_cert_list.issuer.as_raw();
+        let has_no_effect = earlier.iter().any(|(earlier_issuer, earlier_part)| {
+            *earlier_issuer == issuer && (earlier_part.is_none() || *earlier_part == part)
+        });
+        if has_no_effect {
+            return Err(unusable(format!(
+                "it contains several revocation lists of {}, and only the first one would have an effect: remove the older one",
+                parsed.issuer()
+            )));
+        }
+        earlier.push((issuer, part));
+        let expiry = parsed.next_update().map(|time| time.timestamp());
+        earliest_expiry = [earliest_expiry, expiry].into_iter().flatten().min();
+    }
+    Ok((lists, earliest_expiry))
 }
 
 /// Accepts certificates that one of two verifiers accepts: for clients or for nodes.

@@ -4,8 +4,6 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
 use crate::Reason;
 
 /// Maximum length of an error message in bytes. Messages are sent in HTTP/2 headers, whose size is limited.
@@ -20,7 +18,8 @@ pub const ERROR_MESSAGE_BYTES_MAX: usize = 1024;
 ///     .with(meta::LOG_START_OFFSET, 10);
 /// assert_eq!(error.number(meta::LOG_START_OFFSET), Some(10));
 /// ```
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct ApiError {
     /// Stable reason.
     pub reason: Reason,
