@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 
 use futures::future::{BoxFuture, Either, FutureExt};
+use http::header::AUTHORIZATION;
 use http::{HeaderName, HeaderValue, Request, Response};
 use http_body_util::BodyExt;
 use tonic::body::Body;
@@ -15,6 +16,9 @@ use varve_api::headers::{CLUSTER, DESCRIBE_ONLY, FORWARD, FORWARD_NEVER};
 use varve_api::with_end_callback;
 use varve_env::telemetry::{KeyValue, Span, SpanKind, Spans, TraceContext};
 
+use crate::ClientBuilder;
+use crate::password::Password;
+
 /// A channel to one server, with the options of one call.
 #[derive(Debug, Clone)]
 pub(crate) struct CallChannel {
@@ -23,15 +27,31 @@ pub(crate) struct CallChannel {
     cluster_id: Option<HeaderValue>,
     /// Whether the server may forward the call to another server.
     may_forward: bool,
+    /// Whether the server refuses the call if it needs another permission than `describe`.
     describe_only: bool,
+    /// The header with the user and password, if there is one.
+    authorization: Option<HeaderValue>,
     spans: Spans,
     received_frames: Option<ReceivedFrames>,
 }
 
 impl CallChannel {
     /// For a call that any server accepts, and forwards if necessary.
-    pub(crate) fn new(channel: Channel, cluster_id: Option<HeaderValue>, spans: Spans) -> Self {
-        Self { channel, cluster_id, may_forward: true, describe_only: false, spans, received_frames: None }
+    pub(crate) fn new(
+        channel: Channel,
+        cluster_id: Option<HeaderValue>,
+        spans: Spans,
+        options: &ClientBuilder,
+    ) -> Self {
+        Self {
+            channel,
+            cluster_id,
+            may_forward: true,
+            describe_only: options.describe_only,
+            authorization: options.password.as_ref().map(Password::header),
+            spans,
+            received_frames: None,
+        }
     }
 
     /// For a call that servers of other clusters accept, too.
@@ -42,11 +62,6 @@ impl CallChannel {
     /// Makes a server that cannot serve the call return an error, so that the client learns the right server.
     pub(crate) fn without_forwarding(self) -> Self {
         Self { may_forward: false, ..self }
-    }
-
-    /// Makes the server refuse the call if it needs another permission than `describe`.
-    pub(crate) fn describe_only(self, describe_only: bool) -> Self {
-        Self { describe_only, ..self }
     }
 
     /// Counts the frames of the response body in `received`.
@@ -85,6 +100,9 @@ impl Service<Request<Body>> for CallChannel {
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
         if let Some(id) = self.cluster_id.clone() {
             request.headers_mut().insert(HeaderName::from_static(CLUSTER), id);
+        }
+        if let Some(authorization) = self.authorization.clone() {
+            request.headers_mut().insert(AUTHORIZATION, authorization);
         }
         if !self.may_forward {
             let name = HeaderName::from_static(FORWARD);

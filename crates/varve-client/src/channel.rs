@@ -36,13 +36,16 @@ const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// certificate must match it. `tls_rejection` receives the last rejection of a connection.
 ///
 /// # Errors
-/// If the address is invalid.
+/// If the address is invalid, or a password cannot be sent.
 pub(crate) fn open(
     addr: &str,
     authority: &str,
     options: &ClientBuilder,
     tls_rejection: LastTlsRejection,
 ) -> Result<Channel, ApiError> {
+    if let Some(password) = &options.password {
+        password.check(options.tls.is_some())?;
+    }
     let bad_addr = || ApiError::new(Reason::Unreachable, format!("server address {addr:?} is not host:port"));
     let scheme = if options.tls.is_some() { "https" } else { "http" };
     let origin: Uri = format!("{scheme}://{authority}").parse().map_err(|_| bad_addr())?;

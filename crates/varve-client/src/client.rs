@@ -571,8 +571,7 @@ where
     F: FnOnce(CallChannel) -> Fut,
     Fut: Future<Output = Result<Response<T>, Status>>,
 {
-    let channel = CallChannel::new(channel, resolver.cluster_id(), resolver.spans())
-        .describe_only(resolver.is_describe_only());
+    let channel = CallChannel::new(channel, resolver.cluster_id(), resolver.spans(), resolver.options());
     let answer = match tokio::time::timeout(timeout, call(channel)).await {
         Ok(answer) => answer.map_err(|status| resolver.call_error(addr, &status)),
         Err(_) => Err(ApiError::new(

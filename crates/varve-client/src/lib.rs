@@ -51,6 +51,7 @@ mod members;
 mod metadata;
 mod options;
 mod partitioner;
+mod password;
 mod picker;
 mod producer;
 mod read_ahead;

@@ -10,6 +10,7 @@ use varve_env::Env;
 use varve_tls::{ClientTls, ClientTlsSettings, TlsError, TlsFiles};
 use varve_types::ApiError;
 
+use crate::password::Password;
 use crate::picker::{PickFollower, PickNearest, Picker};
 use crate::resolver::{Lookup, SystemLookup};
 use crate::{Client, ClientError, ClusterAddress};
@@ -36,6 +37,7 @@ pub struct ClientBuilder {
     pub(crate) lookup: Option<Arc<dyn Lookup>>,
     /// If absent, connections are plaintext.
     pub(crate) tls: Option<ClientTls>,
+    pub(crate) password: Option<Password>,
     pub(crate) describe_only: bool,
     pub(crate) env: Env,
     pub(crate) on_retry: RetryObserver,
@@ -71,6 +73,7 @@ impl ClientBuilder {
             rack: None,
             lookup: Some(Arc::new(SystemLookup)),
             tls: None,
+            password: None,
             describe_only: false,
             env: Env::real(),
             on_retry: RetryObserver::default(),
@@ -137,7 +140,8 @@ impl ClientBuilder {
     /// address used. Without this option connections are plaintext.
     ///
     /// The certificates come from files, which are reloaded for each new connection ([`ClientTls::open`]), from memory
-    /// ([`ClientTls::from_pem`]), or from a configuration of rustls ([`ClientTls::from_config`]).
+    /// ([`ClientTls::from_pem`]), or from a configuration of rustls ([`ClientTls::from_config`]). A client with a
+    /// [password](ClientBuilder::password) only needs the CA ([`ClientTls::anonymous`], [`ClientTls::anonymous_from_pem`]).
     #[must_use]
     pub fn tls(mut self, tls: ClientTls) -> Self {
         self.tls = Some(tls);
@@ -145,16 +149,36 @@ impl ClientBuilder {
     }
 
     /// Uses the certificates in `VARVE_TLS_CA_FILE`, `VARVE_TLS_CERT_FILE` and `VARVE_TLS_KEY_FILE`, and the server
-    /// name in `VARVE_TLS_SERVER_NAME` if it differs from the address, like the command line. Without these variables
-    /// connections are plaintext.
+    /// name in `VARVE_TLS_SERVER_NAME` if it differs from the address, like the command line. A client with a
+    /// [password](ClientBuilder::password) only needs the CA. Without these variables connections are plaintext.
     ///
     /// # Errors
-    /// If only some of the files are given, or one is unreadable or invalid.
+    /// If a file is missing, unreadable or invalid.
     pub fn tls_from_env(self) -> Result<Self, TlsError> {
-        match tls_settings(std::env::var_os)? {
-            Some(settings) => Ok(self.tls(ClientTls::open(settings)?)),
+        match tls_from_variables(std::env::var_os)? {
+            Some(tls) => Ok(self.tls(tls)),
             None => Ok(self),
         }
+    }
+
+    /// Logs in as a user with a password. This requires [TLS](ClientBuilder::tls) without a client certificate: the
+    /// password is never sent in plaintext, and servers ignore it if there is a certificate.
+    ///
+    /// If the password is wrong, or no longer valid, calls fail with `UNAUTHENTICATED`, and are not retried.
+    ///
+    /// ```no_run
+    /// # async fn log_in(ca: &[u8], password: &str) -> Result<(), Box<dyn std::error::Error>> {
+    /// use varve_client::{Client, ClientTls};
+    ///
+    /// let builder = Client::builder().tls(ClientTls::anonymous_from_pem(ca)?).password("billing", password);
+    /// let client = builder.connect("varve://127.0.0.1:8400").await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn password(mut self, user: &str, password: &str) -> Self {
+        self.password = Some(Password::new(user, password));
+        self
     }
 
     /// Makes servers refuse all calls that need another permission than `describe`. This is for a client that may
@@ -179,11 +203,9 @@ impl ClientBuilder {
     }
 }
 
-/// Returns the TLS settings from environment variables, which `get` reads; `None` if there are none. Empty variables
-/// are ignored.
-fn tls_settings(
-    get: impl Fn(&'static str) -> Option<OsString>,
-) -> Result<Option<ClientTlsSettings>, TlsError> {
+/// Loads the files that environment variables name, which `get` reads; `None` if there are none. Empty variables are
+/// ignored.
+fn tls_from_variables(get: impl Fn(&'static str) -> Option<OsString>) -> Result<Option<ClientTls>, TlsError> {
     const CA: &str = "VARVE_TLS_CA_FILE";
     const CERT: &str = "VARVE_TLS_CERT_FILE";
     const KEY: &str = "VARVE_TLS_KEY_FILE";
@@ -196,9 +218,13 @@ fn tls_settings(
     let file = |variable: &'static str| {
         get(variable).map(PathBuf::from).ok_or(TlsError::Incomplete { missing: variable })
     };
-    let files = TlsFiles { ca: file(CA)?, cert: file(CERT)?, key: file(KEY)? };
+    let ca = file(CA)?;
     let server_name = get(NAME).map(|name| name.to_string_lossy().into_owned());
-    Ok(Some(ClientTlsSettings { files, server_name }))
+    if get(CERT).is_none() && get(KEY).is_none() {
+        return ClientTls::anonymous(ca, server_name).map(Some);
+    }
+    let files = TlsFiles { ca, cert: file(CERT)?, key: file(KEY)? };
+    ClientTls::open(ClientTlsSettings { files, server_name }).map(Some)
 }
 
 #[cfg(test)]
@@ -211,14 +237,17 @@ mod tests {
             let get = |name: &'static str| {
                 variables.contains(&name).then(|| OsString::from(format!("value of {name}")))
             };
-            tls_settings(get)
+            tls_from_variables(get)
         };
         let ca = "VARVE_TLS_CA_FILE";
         let cert = "VARVE_TLS_CERT_FILE";
         let key = "VARVE_TLS_KEY_FILE";
-        assert_eq!(settings(&[]).expect("TLS is off"), None);
-        let complete = settings(&[ca, cert, key]).expect("all files are given").expect("TLS is on");
-        assert_eq!(complete.files.key, PathBuf::from("value of VARVE_TLS_KEY_FILE"));
+        assert!(settings(&[]).expect("TLS is off").is_none());
+        let complete: [(&[&str], &str); 2] = [(&[ca, cert, key], cert), (&[ca], ca)];
+        for (variables, first_read) in complete {
+            let error = settings(variables).expect_err("the files do not exist");
+            assert!(error.to_string().starts_with(&format!("cannot read value of {first_read}")), "{error}");
+        }
         let incomplete: [(&[&str], &str); 4] =
             [(&[cert, key], ca), (&[ca, key], cert), (&[ca, cert], key), (&["VARVE_TLS_SERVER_NAME"], ca)];
         for (variables, expected) in incomplete {

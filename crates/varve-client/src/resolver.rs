@@ -10,7 +10,7 @@ use std::future::Future;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use http::HeaderValue;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tonic::Status;
 use tonic::transport::Channel;
 use varve_api::v1::GetServersResponse;
@@ -38,6 +38,8 @@ pub(crate) struct Resolver {
     members: watch::Sender<Arc<Members>>,
     /// The last server that was found to have outdated metadata.
     outdated: watch::Sender<Option<Arc<str>>>,
+    /// Notified when a call has succeeded.
+    succeeded: Notify,
     state: Mutex<State>,
 }
 
@@ -64,7 +66,7 @@ impl Resolver {
         let seeds = Seeds::new(address, &options);
         let members = watch::Sender::new(Arc::default());
         let outdated = watch::Sender::new(None);
-        Self { seeds, options, members, outdated, state: Mutex::default() }
+        Self { seeds, options, members, outdated, succeeded: Notify::new(), state: Mutex::default() }
     }
 
     /// Returns the server for calls that any server can answer: the same one until it fails. Known members
@@ -179,6 +181,9 @@ impl Resolver {
                     | Reason::WrongCluster
             )
         };
+        if error.is_none() {
+            self.succeeded.notify_waiters();
+        }
         if let Some(channel) = self.state().channels.get_mut(addr) {
             match error {
                 None => channel.record_success(),
@@ -225,9 +230,8 @@ impl Resolver {
         self.state().is_seed(addr)
     }
 
-    /// See [`ClientBuilder::describe_only`].
-    pub(crate) fn is_describe_only(&self) -> bool {
-        self.options.describe_only
+    pub(crate) fn options(&self) -> &ClientBuilder {
+        &self.options
     }
 
     /// Records the spans of calls.

@@ -83,16 +83,17 @@ pub const GROUP_RETENTION: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 /// client.
 pub const UNAUTHENTICATED_REQUEST_BYTES_MAX: usize = 4 * 1024;
 
-/// Concurrent calls on an HTTP/2 connection of such a client, which may open thousands of connections.
+/// Concurrent calls on an HTTP/2 connection of such a client, which may open thousands of connections. Further ones are
+/// refused.
 pub const UNAUTHENTICATED_CALLS_MAX: u32 = 8;
 
-/// Largest list of headers of such a client, in bytes.
+/// Largest list of headers of such a client, also after it has logged in, in bytes.
 pub const UNAUTHENTICATED_HEADERS_BYTES_MAX: u32 = 4 * 1024;
 
-/// HTTP/2 flow control windows of such a client, in bytes.
+/// HTTP/2 flow control windows of a client whose requests are all refused, in bytes.
 pub const UNAUTHENTICATED_WINDOW_BYTES: u32 = 64 * 1024;
 
-/// Largest HTTP/2 frame of such a client, in bytes. HTTP/2 permits no lower limit.
+/// Largest HTTP/2 frame of a client without a certificate, in bytes. HTTP/2 permits no lower limit.
 pub const UNAUTHENTICATED_FRAME_BYTES_MAX: u32 = 16 * 1024;
 
 /// A request, or a batch of a stream, must arrive at a pace at which it is complete within this time.

@@ -416,6 +416,7 @@ impl FrontEnd {
         };
         let cluster_id = broker.view.identity.cluster_id.clone();
         drop(self.pages.cluster_id.set(cluster_id.clone()));
+        self.grpc.set_users(broker.users.clone());
         self.gate
             .open(cluster_id, grpc::services(broker, &self.metrics, &self.pages.responses, debug, recovery));
         self.kafka.open(KafkaServer::new(

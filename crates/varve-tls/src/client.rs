@@ -77,13 +77,24 @@ impl ClientTls {
     /// # Errors
     /// If one of them is invalid. The error names it as `<ca>`, `<cert>` or `<key>`.
     pub fn from_pem(ca: &[u8], cert: &[u8], key: &[u8]) -> Result<Self, TlsError> {
-        let ca_name = Path::new("<ca>");
         let cert_name = Path::new("<cert>");
         let chain = parse_certificates(cert_name, cert)?;
         let certificate = parse_certified_key(cert_name, chain, Path::new("<key>"), key)?;
+        Self::in_memory(ca, Some(&certificate))
+    }
+
+    /// Creates a client without a certificate from the trusted CAs in PEM.
+    ///
+    /// # Errors
+    /// If they are invalid. The error names them as `<ca>`.
+    pub fn anonymous_from_pem(ca: &[u8]) -> Result<Self, TlsError> {
+        Self::in_memory(ca, None)
+    }
+
+    fn in_memory(ca: &[u8], certificate: Option<&Arc<CertifiedKey>>) -> Result<Self, TlsError> {
+        let ca_name = Path::new("<ca>");
         let roots = root_store(ca_name, &parse_certificates(ca_name, ca)?)?;
-        let config = client_config(Some(&certificate), ca_name, roots, &[])?;
-        Ok(Self::new(Source::Memory, config, None))
+        Ok(Self::new(Source::Memory, client_config(certificate, ca_name, roots, &[])?, None))
     }
 
     /// Creates a client with a configuration of rustls, for example with a key in hardware. Its application protocols

@@ -59,7 +59,7 @@ pub enum TlsError {
         key: PathBuf,
     },
     /// Only some of the settings are present.
-    #[error("{missing} is not set; TLS requires a CA, a certificate and its key")]
+    #[error("{missing} is not set; TLS requires a CA, and a certificate requires its key")]
     Incomplete {
         /// The missing setting.
         missing: &'static str,

@@ -8,6 +8,7 @@ use varve_net::host_of;
 use super::scram::{ClientFirst, ScramError, ScramExchange, ScramHash};
 use super::throttle::Refusal;
 use super::{Account, Users};
+use crate::access::log_denial;
 use crate::limits::LOGIN_MESSAGE_BYTES_MAX;
 
 /// How a client proves that it knows the password of a user.
@@ -92,6 +93,28 @@ pub enum LoginError {
     },
     /// Too many logins with this name from this host are waiting. The password was not checked.
     Throttled,
+}
+
+impl LoginError {
+    /// Writes a wrong login of the client at `addr` to the audit log. Returns the message for the client, which does not
+    /// tell whether the user exists.
+    #[must_use]
+    pub fn report(&self, addr: SocketAddr, action: &str) -> &'static str {
+        // A failed login has no subject, so the log limits its messages by address.
+        match self {
+            Self::Protocol(reason) => {
+                log_denial("", addr, "", action, reason);
+                reason
+            }
+            Self::Credentials { user, exists, failures } => {
+                let reason = if *exists { "the password is wrong" } else { "the user does not exist" };
+                let reason = format!("{reason} (failure {failures} in a row from this host)");
+                log_denial("", addr, user, action, &reason);
+                "the user does not exist, or the password is wrong"
+            }
+            Self::Throttled => "too many logins of this user from this host are waiting: try again",
+        }
+    }
 }
 
 impl Login {

@@ -26,7 +26,7 @@ impl User {
 }
 
 impl Admin<'_> {
-    /// Creates a user with a password, for Kafka clients that have no certificate. `replace` changes the password
+    /// Creates a user with a password, for clients that have no certificate. `replace` changes the password
     /// of an existing user. The password is sent to the server, which requires TLS.
     ///
     /// # Errors
@@ -50,7 +50,7 @@ impl Admin<'_> {
         Ok(self.client.unstable().list_users().await?.into_iter().map(User::from_proto).collect())
     }
 
-    /// Deletes a user. Its open connections continue until they have to authenticate again.
+    /// Deletes a user, and closes its connections.
     ///
     /// # Errors
     /// `USER_NOT_FOUND`, or as for any call. If the answer was lost, the user may be deleted: see

@@ -57,6 +57,10 @@ impl Resolver {
             if is_server_specific(&error) {
                 self.switch_from(&addr);
             }
+            if error.reason == Reason::Unauthenticated {
+                // Each wrong password delays the logins of this user from this host, also those with the new password.
+                self.succeeded.notified().await;
+            }
             sleep(backoff.next(&*self.options.env.entropy)).await;
         }
     }
@@ -99,7 +103,7 @@ impl Resolver {
         let (channel, _) = self.begin_call(addr)?;
         // The client follows a seed to its new cluster.
         let cluster_id = self.cluster_id().filter(|_| !self.is_seed(addr));
-        let mut service = cluster_service(CallChannel::new(channel, cluster_id, Spans::off()));
+        let mut service = cluster_service(CallChannel::new(channel, cluster_id, Spans::off(), &self.options));
         let opened = timeout(self.options.attempt_timeout, service.watch_servers(v1::WatchServersRequest {}));
         match opened.await {
             Ok(Ok(response)) => Ok(response.into_inner()),

@@ -3,7 +3,7 @@
 //! tonic's own server is not used, because it has only one maximum age and one set of limits for all connections.
 
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -16,8 +16,10 @@ use tokio_util::task::TaskTracker;
 use tonic::body::Body;
 use tonic::codegen::Service;
 use tonic::codegen::http::Request;
+use varve_broker::users::Users;
 use varve_env::net::BatchedWrites;
 use varve_net::Connection;
+use varve_tls::ReadInterceptor;
 
 use super::StartupGate;
 use crate::http::{Pages, WithPages};
@@ -27,7 +29,9 @@ use crate::limits::{
     UNAUTHENTICATED_CALLS_MAX, UNAUTHENTICATED_FRAME_BYTES_MAX, UNAUTHENTICATED_HEADERS_BYTES_MAX,
     UNAUTHENTICATED_WINDOW_BYTES, UNREAD_GRACE,
 };
-use crate::security::{Caller, ConnectInfo, ConnectionExpiry, Guard, Security};
+use crate::security::{
+    Caller, ConnectInfo, ConnectionExpiry, Guard, PasswordLogin, ReadUntilLogin, Security,
+};
 use crate::telemetry::{Measured, RpcMetrics};
 
 /// Time between the maximum age of a connection, when the server sends GOAWAY, and the advice to continue long streams
@@ -39,6 +43,8 @@ const STREAM_MOVE_DELAY: Duration = Duration::from_secs(1);
 pub(crate) struct GrpcServer {
     /// What each request passes: pages, metrics and access control, and then the gRPC services.
     services: WithPages<Measured<Guard<StartupGate>>>,
+    /// Set once the node has started.
+    users: Arc<OnceLock<Users>>,
     connections: TaskTracker,
     /// Cancelled when the node stops.
     stop: CancellationToken,
@@ -54,7 +60,18 @@ impl GrpcServer {
         let guarded =
             Guard::new(gate, security.map(|security| Arc::clone(&security.access)), pages.nodes.clone());
         let services = WithPages::new(Measured::new(guarded, metrics), pages);
-        Self { services, connections: TaskTracker::new(), stop: CancellationToken::new() }
+        Self {
+            services,
+            users: Arc::default(),
+            connections: TaskTracker::new(),
+            stop: CancellationToken::new(),
+        }
+    }
+
+    /// Accepts logins of these users from now on.
+    pub(crate) fn set_users(&self, users: Users) {
+        // A node starts once.
+        drop(self.users.set(users));
     }
 
     /// Serves a connection in a task of its own. At the age `age_max` it accepts no more requests, so that the client
@@ -64,6 +81,10 @@ impl GrpcServer {
     /// closed instead, the client would not know whether its first request was executed.
     pub(crate) fn serve(&self, mut connection: Connection, caller: Caller, age_max: Option<Duration>) {
         connection.set_first_read_timeout(SILENCE_MAX);
+        // Only a connection with TLS can have this caller.
+        let login = matches!(caller, Caller::Unidentified { .. })
+            .then(|| PasswordLogin::new(Arc::clone(&self.users), &connection));
+        let connection = ReadUntilLogin::new(login.clone()).intercept(connection);
         let stream = TokioIo::new(BatchedWrites::new(connection, RESPONSE_BUFFER_BYTES));
         let http2 = http2_for(&caller);
         let at_age = |more: Duration| ConnectionExpiry::at_age(age_max.map(|age_max| age_max + more));
@@ -81,9 +102,14 @@ impl GrpcServer {
         };
         let service = service_fn(move |request: Request<Incoming>| {
             let mut request = request.map(Body::new);
-            request.extensions_mut().insert(info.clone());
             // The services are always ready.
-            services.clone().call(request)
+            match &login {
+                Some(login) => login.call(request, info.clone(), services.clone()).left_future(),
+                None => {
+                    request.extensions_mut().insert(info.clone());
+                    services.clone().call(request).right_future()
+                }
+            }
         });
         if is_stopping {
             drop(varve_env::spawn_task(http2.serve_connection(stream, service).map(drop)));
@@ -120,12 +146,19 @@ impl GrpcServer {
     }
 }
 
-/// HTTP/2 with explicit limits, which are lower for clients whose requests are refused.
+/// HTTP/2 with explicit limits, which are lower for clients that may not be served.
 fn http2_for(caller: &Caller) -> http2::Builder<TokioExecutor> {
     let mut http2 = http2::Builder::new(TokioExecutor::new());
     http2.timer(TokioTimer::new()).keep_alive_interval(KEEPALIVE).keep_alive_timeout(KEEPALIVE);
     match caller {
-        Caller::Unidentified { .. } | Caller::OverLimit { .. } => http2
+        // It can log in. Until then, `PasswordLogin` limits its calls and its data.
+        Caller::Unidentified { .. } => http2
+            .initial_stream_window_size(STREAM_WINDOW_BYTES)
+            .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+            .max_frame_size(UNAUTHENTICATED_FRAME_BYTES_MAX)
+            .max_concurrent_streams(CALLS_PER_CONNECTION_MAX)
+            .max_header_list_size(UNAUTHENTICATED_HEADERS_BYTES_MAX),
+        Caller::OverLimit { .. } => http2
             .initial_stream_window_size(UNAUTHENTICATED_WINDOW_BYTES)
             .initial_connection_window_size(UNAUTHENTICATED_WINDOW_BYTES)
             .max_frame_size(UNAUTHENTICATED_FRAME_BYTES_MAX)

@@ -4,7 +4,6 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use tokio::time::sleep;
-use varve_broker::access::log_denial;
 use varve_broker::users::{Account, Login, LoginError, LoginStep, Mechanism, Users};
 use varve_kafka::{
     ErrorCode, SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest, SaslHandshakeResponse,
@@ -54,7 +53,7 @@ impl SaslLogin {
             let message = "send SaslHandshake first".to_owned();
             return (failure(ErrorCode::ILLEGAL_SASL_STATE, message), None);
         };
-        let (user, reason, message) = match login.step(&request.auth_bytes).await {
+        let error = match login.step(&request.auth_bytes).await {
             Ok(LoginStep::Continue(answer)) => {
                 self.started = Some((mechanism, login));
                 return (SaslAuthenticateResponse { auth_bytes: answer.into(), ..Default::default() }, None);
@@ -65,21 +64,14 @@ impl SaslLogin {
                     Some(account),
                 );
             }
-            // The password may be right, so the client gets a code after which it tries again.
-            Err(LoginError::Throttled) => {
-                let message = "too many logins of this user from this host are waiting: try again".to_owned();
-                return (failure(ErrorCode::THROTTLING_QUOTA_EXCEEDED, message), None);
-            }
-            Err(LoginError::Protocol(reason)) => (String::new(), reason.to_owned(), reason),
-            Err(LoginError::Credentials { user, exists, failures }) => {
-                let reason = if exists { "the password is wrong" } else { "the user does not exist" };
-                let reason = format!("{reason} (failure {failures} in a row from this host)");
-                (user, reason, "the user does not exist, or the password is wrong")
-            }
+            Err(error) => error,
         };
-        // A failed login has no subject, so the log limits its messages by address.
         let action = format!("login by {}", mechanism.name());
-        log_denial("", self.peer_addr, &user, &action, &reason);
+        let message = error.report(self.peer_addr, &action);
+        if error == LoginError::Throttled {
+            // The password may be right, so the client gets a code after which it tries again.
+            return (failure(ErrorCode::THROTTLING_QUOTA_EXCEEDED, message.to_owned()), None);
+        }
         sleep(FAILURE_DELAY).await;
         (failure(ErrorCode::SASL_AUTHENTICATION_FAILED, format!("the {action} failed: {message}")), None)
     }

@@ -18,13 +18,14 @@ use crate::limits::HTTP_WRITE_TIMEOUT;
 pub(crate) enum Caller {
     /// Any client: the node serves without certificates.
     Anonymous { addr: SocketAddr },
-    /// A client whose certificate is missing or names no subject.
+    /// A client whose certificate is missing or names no subject, and that has not logged in.
     Unidentified {
         /// Why, and what to do.
         reason: Arc<str>,
         addr: SocketAddr,
     },
-    /// A client with a certificate, beyond a limit of connections. Its requests are refused.
+    /// A client beyond a limit of connections, or whose password cannot be checked now. Its requests are refused, and it
+    /// should try again.
     OverLimit {
         /// The limit, and what to do.
         reason: Arc<str>,
@@ -96,7 +97,10 @@ impl Caller {
             return Self::Anonymous { addr };
         };
         let Some(certificate) = certificate else {
-            return Self::Unidentified { reason: "give a certificate".into(), addr };
+            return Self::Unidentified {
+                reason: "give a certificate, or a user and its password".into(),
+                addr,
+            };
         };
         if let Ok(name) = peers.check(certificate) {
             return Self::Node { name: name.as_str().into(), addr };

@@ -165,7 +165,10 @@ fn fixed_object(object: RpcObject) -> Option<Object<'static>> {
 
 fn unauthenticated(reason: &str, addr: SocketAddr, method: &str) -> ApiError {
     log_denial("", addr, "", method, reason);
-    ApiError::new(Reason::Unauthenticated, format!("this server identifies clients by certificate: {reason}"))
+    ApiError::new(
+        Reason::Unauthenticated,
+        format!("this server identifies clients by certificate or password: {reason}"),
+    )
 }
 
 #[cfg(test)]

@@ -2,12 +2,14 @@
 //!
 //! - `caller`: identifies the other side of a connection by its certificate.
 //! - `guard`: identifies the caller of each request, and refuses what the policy forbids to it.
+//! - `password`: identifies a gRPC client without a certificate by its password.
 //! - `peers`: which certificates belong to nodes of this cluster; `peer_gate`: which node ids their holders may use.
 //! - `revocation`: closes connections whose credentials are no longer valid.
 //! - `watch`: reloads certificates that change on the disk.
 
 mod caller;
 mod guard;
+mod password;
 mod peer_gate;
 mod peers;
 mod revocation;
@@ -15,6 +17,7 @@ mod watch;
 
 pub(crate) use caller::{Caller, ConnectInfo, ConnectionExpiry};
 pub(crate) use guard::{DEFAULT_TOPIC, Guard};
+pub(crate) use password::{PasswordLogin, ReadUntilLogin};
 pub(crate) use peer_gate::PeerRegistry;
 pub(crate) use peers::PeerRule;
 pub(crate) use revocation::close_when_revoked;

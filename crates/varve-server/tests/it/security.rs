@@ -1,14 +1,12 @@
 //! TLS, authentication and access control.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use varve_api::status::{code, from_status};
 
 use bytes::{Buf, BufMut, Bytes};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};
-use tokio::task::JoinSet;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::Channel;
@@ -34,7 +32,7 @@ use varve_types::{ApiError, Reason, meta};
 use crate::certificates::{Certificates, client_tls, connect, connect_with};
 use crate::peers::start_three;
 use crate::support::{TOPIC, config, consume_from, env_on, refused, stream_from, values, within};
-use crate::test_cluster::{until, until_stable};
+use crate::test_cluster::until;
 
 pub(crate) async fn start_secured(certificates: &Certificates) -> Node {
     let mut settings = config();
@@ -336,22 +334,18 @@ async fn clients_without_a_certificate_have_few_calls_at_a_time() {
     let node = start_secured(&certificates).await;
     let anonymous = varve_tls::ClientTls::anonymous(certificates.path("ca.pem"), None).unwrap();
     let mut health = HealthClient::new(within(connect_with(&addr(&node), anonymous)).await.unwrap());
-    // The client knows the server's limits from the first answer on.
-    within(health.check(HealthCheckRequest::default())).await.unwrap();
-    let calls_max = varve_server::UNAUTHENTICATED_CALLS_MAX as usize;
-    let watches = Arc::new(Mutex::new(Vec::new()));
-    let mut calls = JoinSet::new();
-    for _ in 0..4 * calls_max {
-        let mut health = health.clone();
-        let watches = Arc::clone(&watches);
-        calls.spawn(async move {
-            let watch = health.watch(HealthCheckRequest::default()).await.unwrap();
-            watches.lock().unwrap().push(watch);
-        });
+    let mut watches = Vec::new();
+    for _ in 0..varve_server::UNAUTHENTICATED_CALLS_MAX {
+        watches.push(within(health.watch(HealthCheckRequest::default())).await.unwrap());
     }
-    let open = || watches.lock().unwrap().len();
-    until(async || (open() >= calls_max, open())).await;
-    assert_eq!(until_stable(async || open()).await, calls_max);
+    refused(within(health.check(HealthCheckRequest::default())).await, Reason::Overloaded);
+    watches.pop();
+    until(async || {
+        let checked = health.check(HealthCheckRequest::default()).await;
+        (checked.is_ok(), checked)
+    })
+    .await
+    .unwrap();
 }
 
 /// `test/model.conf` and `test/policy.csv` of the book *Distributed Services with Go*.
