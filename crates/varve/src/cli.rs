@@ -120,7 +120,7 @@ pub(crate) enum Command {
     /// Check access control policies
     #[command(subcommand)]
     Acl(acl::AclCommand),
-    /// Create, list and delete users with passwords, for Kafka clients without a certificate
+    /// Create, list and delete users with passwords, for clients without a certificate
     #[command(subcommand)]
     User(user::UserCommand),
     /// Save the addresses and certificates of clusters, and select the cluster that commands use

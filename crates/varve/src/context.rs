@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
-use varve_client::ClusterAddress;
+use varve_client::{Client, ClientBuilder, ClusterAddress};
 
 use crate::failure::{Exit, Failure};
 use crate::tls::{self, TlsArgs, TlsSettings};
@@ -22,8 +22,15 @@ use crate::tls::{self, TlsArgs, TlsSettings};
 /// Environment variable with the address of a cluster.
 pub(crate) const SERVER_VARIABLE: &str = "VARVE_SERVER";
 /// All environment variables that replace values of a context.
-pub(crate) const CLIENT_VARIABLES: [&str; 5] =
-    [SERVER_VARIABLE, tls::CA_VARIABLE, tls::CERT_VARIABLE, tls::KEY_VARIABLE, tls::NAME_VARIABLE];
+pub(crate) const CLIENT_VARIABLES: [&str; 7] = [
+    SERVER_VARIABLE,
+    tls::CA_VARIABLE,
+    tls::CERT_VARIABLE,
+    tls::KEY_VARIABLE,
+    tls::NAME_VARIABLE,
+    tls::USER_VARIABLE,
+    tls::PASSWORD_VARIABLE,
+];
 const DEFAULT_SERVER: &str = "varve://127.0.0.1:8400";
 
 const NAME_BYTES_MAX: usize = 64;
@@ -348,6 +355,14 @@ impl Target {
         let address = server.as_deref().unwrap_or(DEFAULT_SERVER).parse::<ClusterAddress>();
         let address = address.map_err(|error| Failure::usage(error.to_string()))?;
         Ok(Self { address, tls, address_context, tls_context })
+    }
+
+    /// A client with the certificates or the password for this cluster.
+    ///
+    /// # Errors
+    /// As [`TlsSettings::client_builder`].
+    pub(crate) fn client_builder(&self) -> Result<ClientBuilder, Failure> {
+        self.tls.as_ref().map_or_else(|| Ok(Client::builder()), TlsSettings::client_builder)
     }
 
     /// A short name: the context, or else the address.

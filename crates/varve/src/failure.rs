@@ -179,7 +179,7 @@ fn api_hint(error: &ApiError) -> Option<String> {
         Reason::TlsFailed => return TlsProblem::of(error).and_then(tls_hint).map(Into::into),
         Reason::PermissionDenied => return Some(permission_hint(error)),
         Reason::Unauthenticated => {
-            "use a certificate that the CA of the cluster has signed, with --tls-cert-file and --tls-key-file"
+            "check --user and VARVE_PASSWORD, or use a certificate that the CA of the cluster has signed, with --tls-cert-file and --tls-key-file"
         }
         // The messages contain the offset at which the log starts or ends.
         Reason::OffsetTrimmed => "use --from start to read from the first record",

@@ -54,7 +54,7 @@ const EXPECTATION_FORM: &str = "use `SUBJECT, TOPIC, ACTION, allow` (or deny)";
 #[derive(Debug, Subcommand)]
 pub(crate) enum AclCommand {
     /// Check whether a policy allows an action, and show the rule that decides
-    Check(CheckArgs),
+    Check(Box<CheckArgs>),
     /// List subjects and the rules that apply to them
     List(ListArgs),
     /// Compare the decisions of a policy with expected ones

@@ -13,7 +13,6 @@ use crate::cli::ConnectArgs;
 use crate::context::Target;
 use crate::failure::{Exit, Failure};
 use crate::telemetry;
-use crate::tls::{TlsSettings, client_builder};
 
 /// Time limit for the first attempt to connect, so that a command fails quickly if no server runs.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -55,15 +54,15 @@ impl Connection {
     ) -> Result<Self, Failure> {
         let target = args.target()?;
         let address = &target.address.to_string();
-        let tls = target.tls.as_ref().map(TlsSettings::open).transpose()?;
-        let probe = client_builder(tls.clone()).call_timeout(timeout.min(PROBE_TIMEOUT));
+        let builder = target.client_builder()?;
+        let probe = builder.clone().call_timeout(timeout.min(PROBE_TIMEOUT));
         if let Err(error) = probe.connect(address).await
             && !can_be_temporary(&error)
         {
             return Err(connect_failure(&target, "connect", &error));
         }
         // The second attempt has the full time limit.
-        let builder = client_builder(tls).telemetry(telemetry::start()).call_timeout(timeout);
+        let builder = builder.telemetry(telemetry::start()).call_timeout(timeout);
         let client = configure(builder).connect(address).await;
         let client = client.map_err(|error| connect_failure(&target, "connect", &error))?;
         Ok(Self { client, target })
@@ -77,9 +76,9 @@ impl Connection {
     pub(crate) async fn is_serving(args: &ConnectArgs, service: &str) -> Result<bool, Failure> {
         let target = args.target()?;
         let address = target.address.to_string();
-        let tls = target.tls.as_ref().map(TlsSettings::open).transpose()?;
+        let builder = target.client_builder()?;
         let check = async |timeout: Duration| {
-            client_builder(tls.clone()).call_timeout(timeout).check_health(&address, service).await
+            builder.clone().call_timeout(timeout).check_health(&address, service).await
         };
         let checked = match check(args.timeout.min(PROBE_TIMEOUT)).await {
             // The second attempt has the full time limit.
@@ -102,8 +101,8 @@ impl Connection {
         // Fails quickly if no server runs.
         Self::is_serving(args, "").await?;
         let target = args.target()?;
-        let tls = target.tls.as_ref().map(TlsSettings::open).transpose()?;
-        let client = client_builder(tls).call_timeout(args.timeout);
+        let builder = target.client_builder()?;
+        let client = builder.call_timeout(args.timeout);
         let recovered = client.recover_controller(&target.address.to_string(), lost, accept_data_loss).await;
         recovered.map_err(|error| client_failure(&target, "recover the controller", &error))
     }
@@ -194,9 +193,12 @@ impl Connection {
 }
 
 /// Whether a longer attempt to connect can succeed, for example after a timeout. Otherwise, no server runs at the address,
-/// or another program, or the TLS settings are wrong.
+/// or another program, or the TLS settings or the password are wrong.
 fn can_be_temporary(error: &ClientError) -> bool {
-    !matches!(error.reason(), Some(Reason::Unreachable | Reason::ConnectionLost | Reason::TlsFailed))
+    !matches!(
+        error.reason(),
+        Some(Reason::Unreachable | Reason::ConnectionLost | Reason::TlsFailed | Reason::Unauthenticated)
+    )
 }
 
 /// Converts an error of the first request to a cluster: the address can be wrong.

@@ -10,7 +10,7 @@ use crate::context::{Context, ContextFile, ContextName, Contexts, SERVER_VARIABL
 use crate::failure::{Exit, Failure};
 use crate::output::Column::Text;
 use crate::output::{Format, Output, Table, any_format, table_or_json};
-use crate::tls::{TlsArgs, TlsSettings};
+use crate::tls::{Identity, TlsArgs, TlsSettings};
 
 const CREATE_EXAMPLES: &str = "\
 Examples:
@@ -163,7 +163,11 @@ fn list(contexts: &Contexts, format: Format) -> Result<(), Failure> {
                 Table::new(&[Text("NAME"), Text("SELECTED"), Text("SERVER"), Text("CERTIFICATE")]);
             for row in &rows {
                 let selected = if row.selected { "*" } else { "" };
-                let certificate = row.tls.map_or_else(String::new, |tls| tls.cert_file.display().to_string());
+                let certificate = match row.tls.map(|tls| &tls.identity) {
+                    Some(Identity::Certificate { cert_file, .. }) => cert_file.display().to_string(),
+                    Some(Identity::User { user }) => format!("(user {user})"),
+                    None => String::new(),
+                };
                 table.row([row.name.to_string(), selected.to_owned(), row.server.to_owned(), certificate]);
             }
             table.write(&mut out)?;
@@ -190,8 +194,13 @@ fn show(contexts: &Contexts, args: ShowArgs) -> Result<(), Failure> {
         out.line(&format!("server  {}", row.server))?;
         if let Some(tls) = row.tls {
             out.line(&format!("ca      {}", tls.ca_file.display()))?;
-            out.line(&format!("cert    {}", tls.cert_file.display()))?;
-            out.line(&format!("key     {}", tls.key_file.display()))?;
+            match &tls.identity {
+                Identity::Certificate { cert_file, key_file } => {
+                    out.line(&format!("cert    {}", cert_file.display()))?;
+                    out.line(&format!("key     {}", key_file.display()))?;
+                }
+                Identity::User { user } => out.line(&format!("user    {user}"))?,
+            }
             if let Some(name) = &tls.server_name {
                 out.line(&format!("name    {name}"))?;
             }

@@ -197,7 +197,8 @@ impl DevCluster {
         interrupt: &Interrupt,
     ) -> Result<(), Failure> {
         let root = self.credentials.as_ref().map(Credentials::root);
-        let tls = root.as_ref().map(TlsSettings::open).transpose()?;
+        let root_settings = root.clone().map(TlsSettings::from);
+        let tls = root_settings.as_ref().map(TlsSettings::open).transpose()?;
         let servers = loop {
             tokio::select! {
                 biased;
@@ -207,7 +208,7 @@ impl DevCluster {
             }
         };
         let kafka = KafkaConfigs::write(directory.path(), &self.nodes, root.as_ref())?;
-        let context = DevContext::create(&self.nodes, root);
+        let context = DevContext::create(&self.nodes, root_settings);
         let printed = self.print_summary(directory, &context, &kafka, &servers, started.elapsed());
         if printed.is_ok() {
             self.watch(interrupt).await;
@@ -353,7 +354,7 @@ impl DevCluster {
                 credentials.policy().to_owned(),
                 "access control policy; you are root, with all rights",
             ));
-            files.push((credentials.nobody().cert_file, "certificate of a client without rights"));
+            files.push((credentials.nobody().cert, "certificate of a client without rights"));
         }
         for (file, content) in files {
             let name = file.strip_prefix(path).unwrap_or(&file).display().to_string();

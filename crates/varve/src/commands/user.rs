@@ -36,7 +36,8 @@ Examples:
   varve user create billing --generate
   varve user create billing --replace --password-file password.txt";
 const CREATE_NOTES: &str = "\
-Users are for Kafka clients that have no certificate. They log in with SCRAM-SHA-256, SCRAM-SHA-512 or PLAIN, over TLS. The policy \
+Users are for clients that have no certificate. They log in over TLS: this program with --user and VARVE_PASSWORD, other gRPC clients \
+with the header `authorization: Basic`, and Kafka clients with SCRAM-SHA-256, SCRAM-SHA-512 or PLAIN. The policy \
 of the cluster decides what a user may do, by the same rules as for a certificate with this name.
 
 Without --password-file and --generate, the command asks for the password.";

@@ -37,6 +37,26 @@ fn users_are_created_listed_and_deleted() {
 }
 
 #[test]
+fn commands_log_in_as_the_user_of_a_context() {
+    let pki = Pki::new();
+    let dir = tempfile::tempdir().unwrap();
+    let server = Server::start_secured(dir.path(), &pki);
+    let generated = server.run(&["user", "create", "root", "--generate"]).ok();
+    let config = tempfile::tempdir().unwrap();
+    let with_password = |password: &str, args: &[&str]| {
+        run(varve(args).env("XDG_CONFIG_HOME", config.path()).env("VARVE_PASSWORD", password))
+    };
+    let ca = pki.path("ca.pem");
+    let create = ["context", "create", "a", "--use", "--server", &server.address, "--user", "root"];
+    with_password("", &[&create[..], &["--tls-ca-file", ca.to_str().unwrap()]].concat()).ok();
+
+    let list = ["user", "list", "-o", "raw"];
+    assert_eq!(with_password(generated.text().trim_end(), &list).ok().text(), "root\n");
+    with_password("wrong", &list).fails(4, "the user does not exist, or the password is wrong");
+    with_password("", &list).fails(2, "set VARVE_PASSWORD");
+}
+
+#[test]
 fn invalid_users_are_refused() {
     let pki = Pki::new();
     let dir = tempfile::tempdir().unwrap();

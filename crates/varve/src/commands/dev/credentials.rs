@@ -7,6 +7,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+use varve_tls::TlsFiles;
 use varve_tls::cert::{
     Authority, AuthorityError, CertificateDir, ClientRequest, ClusterName, CommonName, Description,
     DirectoryError, EXPIRES_SOON, Existing, Issued, NodeName, NodeRequest, ServerAddress, Validity,
@@ -14,7 +15,6 @@ use varve_tls::cert::{
 
 use crate::commands::cert::read_certificate;
 use crate::failure::{Exit, Failure};
-use crate::tls::TlsSettings;
 
 /// The user with all rights.
 const ROOT: &str = "root";
@@ -67,23 +67,23 @@ impl Credentials {
 
     /// The flags of a server for TLS and access control.
     pub(super) fn server_flags(&self, node: &str) -> Vec<(&'static str, String)> {
-        let TlsSettings { ca_file, cert_file, key_file, .. } = self.tls_settings(node);
+        let TlsFiles { ca, cert, key } = self.tls_files(node);
         vec![
-            ("--server-tls-ca-file", ca_file.display().to_string()),
-            ("--server-tls-cert-file", cert_file.display().to_string()),
-            ("--server-tls-key-file", key_file.display().to_string()),
+            ("--server-tls-ca-file", ca.display().to_string()),
+            ("--server-tls-cert-file", cert.display().to_string()),
+            ("--server-tls-key-file", key.display().to_string()),
             ("--acl-policy-file", self.policy.display().to_string()),
         ]
     }
 
-    /// TLS settings of the user with all rights.
-    pub(super) fn root(&self) -> TlsSettings {
-        self.tls_settings(ROOT)
+    /// TLS files of the user with all rights.
+    pub(super) fn root(&self) -> TlsFiles {
+        self.tls_files(ROOT)
     }
 
-    /// TLS settings of the user without rights.
-    pub(super) fn nobody(&self) -> TlsSettings {
-        self.tls_settings(NOBODY)
+    /// TLS files of the user without rights.
+    pub(super) fn nobody(&self) -> TlsFiles {
+        self.tls_files(NOBODY)
     }
 
     /// The file of the access control policy.
@@ -91,12 +91,11 @@ impl Credentials {
         &self.policy
     }
 
-    fn tls_settings(&self, name: &str) -> TlsSettings {
-        TlsSettings {
-            ca_file: self.dir.file(varve_tls::cert::AUTHORITY_FILE),
-            cert_file: self.certificate(name),
-            key_file: self.dir.file(&format!("{name}-key.pem")),
-            server_name: None,
+    fn tls_files(&self, name: &str) -> TlsFiles {
+        TlsFiles {
+            ca: self.dir.file(varve_tls::cert::AUTHORITY_FILE),
+            cert: self.certificate(name),
+            key: self.dir.file(&format!("{name}-key.pem")),
         }
     }
 
@@ -192,6 +191,7 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     use super::*;
+    use crate::tls::TlsSettings;
 
     fn nodes() -> Vec<String> {
         vec!["node-1".into(), "node-2".into()]
@@ -227,8 +227,8 @@ mod tests {
         Credentials::prepare(directory.path(), &nodes()).expect("it exists");
         assert_eq!(contents(directory.path()), before);
         assert_eq!(std::fs::read_to_string(created.policy()).expect("it exists"), "p, mine, *, *\n");
-        created.root().open().expect("valid");
-        created.nobody().open().expect("valid");
+        TlsSettings::from(created.root()).open().expect("valid");
+        TlsSettings::from(created.nobody()).open().expect("valid");
     }
 
     #[test]
@@ -236,7 +236,7 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         let created = Credentials::prepare(directory.path(), &nodes()).expect("created");
         let before = contents(directory.path());
-        std::fs::remove_file(created.root().key_file).expect("it exists");
+        std::fs::remove_file(created.root().key).expect("it exists");
         let authority = created.dir.authority().expect("it exists");
         let mut request = ClientRequest::new(CommonName::new(NOBODY).expect("a valid name"));
         request.validity = Validity::of_certificate(Duration::from_secs(3600)).expect("long enough");
@@ -250,10 +250,10 @@ mod tests {
         assert_eq!(changed(&before), ["nobody-key.pem", "nobody.pem", "root-key.pem", "root.pem"]);
         assert!(created.has_certificate(NOBODY, &authority, SystemTime::now()));
 
-        std::fs::remove_file(created.root().ca_file).expect("it exists");
+        std::fs::remove_file(created.root().ca).expect("it exists");
         Credentials::prepare(directory.path(), &nodes()).expect("created");
         assert_eq!(changed(&before).len(), 10, "certificates of the old CA are replaced");
-        created.root().open().expect("valid");
+        TlsSettings::from(created.root()).open().expect("valid");
     }
 
     #[test]

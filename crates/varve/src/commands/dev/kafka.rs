@@ -6,9 +6,10 @@ use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
+use varve_tls::TlsFiles;
+
 use super::node::DevNode;
 use crate::failure::Failure;
-use crate::tls::TlsSettings;
 
 /// For Java clients and Kafka's own tools.
 const JAVA_FILE: &str = "client.properties";
@@ -29,7 +30,7 @@ impl KafkaConfigs {
     pub(super) fn write(
         directory: &Path,
         nodes: &[DevNode],
-        tls: Option<&TlsSettings>,
+        tls: Option<&TlsFiles>,
     ) -> Result<Self, Failure> {
         let servers: Vec<String> = nodes.iter().map(DevNode::rpc_addr).collect();
         let servers = format!("bootstrap.servers={}\n", servers.join(","));
@@ -47,12 +48,12 @@ impl KafkaConfigs {
 }
 
 /// Java wants certificate and key in one file, or in the configuration itself.
-fn java_tls(tls: &TlsSettings) -> Result<String, Failure> {
+fn java_tls(tls: &TlsFiles) -> Result<String, Failure> {
     let mut text = "security.protocol=SSL\nssl.truststore.type=PEM\nssl.keystore.type=PEM\n".to_owned();
     let values = [
-        ("ssl.truststore.certificates", &tls.ca_file),
-        ("ssl.keystore.certificate.chain", &tls.cert_file),
-        ("ssl.keystore.key", &tls.key_file),
+        ("ssl.truststore.certificates", &tls.ca),
+        ("ssl.keystore.certificate.chain", &tls.cert),
+        ("ssl.keystore.key", &tls.key),
     ];
     for (name, file) in values {
         let pem =
@@ -64,13 +65,13 @@ fn java_tls(tls: &TlsSettings) -> Result<String, Failure> {
     Ok(text)
 }
 
-fn librdkafka_tls(tls: &TlsSettings) -> String {
-    let TlsSettings { ca_file, cert_file, key_file, .. } = tls;
+fn librdkafka_tls(tls: &TlsFiles) -> String {
+    let TlsFiles { ca, cert, key } = tls;
     format!(
         "security.protocol=ssl\nssl.ca.location={}\nssl.certificate.location={}\nssl.key.location={}\n",
-        ca_file.display(),
-        cert_file.display(),
-        key_file.display()
+        ca.display(),
+        cert.display(),
+        key.display()
     )
 }
 
@@ -100,11 +101,10 @@ mod tests {
             std::fs::write(&path, text).expect("written");
             path
         };
-        let tls = TlsSettings {
-            ca_file: file("ca.pem", "-----BEGIN-----\nAB\n-----END-----\n"),
-            cert_file: file("root.pem", "cert\n"),
-            key_file: file("root-key.pem", "key\n"),
-            server_name: None,
+        let tls = TlsFiles {
+            ca: file("ca.pem", "-----BEGIN-----\nAB\n-----END-----\n"),
+            cert: file("root.pem", "cert\n"),
+            key: file("root-key.pem", "key\n"),
         };
         let ports = NodePorts { rpc: 8400, gossip: 8401, ops: 8402 };
         let nodes = [DevNode::new(directory.path(), 1, ports, &directory.path().join("key"))];
