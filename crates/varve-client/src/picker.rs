@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// The available servers of a partition.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct PartitionServers {
     /// The leader, if it and its address are known.
     pub leader: Option<PartitionServer>,
@@ -29,6 +30,7 @@ impl PartitionServers {
 
 /// A server with a replica of a partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct PartitionServer {
     /// Its address as host:port.
     pub addr: Arc<str>,

@@ -1,4 +1,4 @@
-//! Single calls for the offsets of a partition, and calls that need no connected client.
+//! Single calls for a partition, and calls that need no connected client.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -12,18 +12,56 @@ use varve_api::status::from_status;
 use varve_api::time::timestamp_from_ms;
 use varve_api::v1;
 use varve_api::v1::read_from::Start;
-use varve_types::{NodeId, Offset, Reason, TopicName};
+use varve_types::{ApiError, NodeId, Offset, Reason, TopicName};
 
 use crate::call_channel::CallChannel;
 use crate::client::{Target, call_any_server, cluster_service, log_service};
 use crate::resolver::Resolver;
 use crate::retry::Attempts;
-use crate::{Client, ClientBuilder, ClientError, ClusterAddress, ReadConsistency, ReadFrom};
+use crate::{Client, ClientBuilder, ClientError, ClusterAddress, ProducerRecord, ReadConsistency, ReadFrom};
 
 /// Longest time that a server needs before the controller continues with it alone.
 const RECOVERY_TIME_MAX: Duration = Duration::from_secs(60);
 
 impl Client {
+    /// Appends records to a partition, but only if the first one gets the offset `expected`. Either all of them are
+    /// appended or none. Returns the offset after the last one, once a majority of the replicas has synced them.
+    ///
+    /// This is compare-and-swap for a log: of several writers that have read a partition up to the same offset, only one
+    /// succeeds.
+    ///
+    /// # Errors
+    /// `EXPECTED_OFFSET_MISMATCH` if the partition ends at another offset, which the error has as
+    /// [`ACTUAL_OFFSET`](varve_types::meta::ACTUAL_OFFSET). `INVALID_REQUEST` without records, or if one names another
+    /// partition. Otherwise as for any call.
+    ///
+    /// If the answer was lost ([`ClientError::may_have_happened`]), the same call can be repeated without appending the
+    /// records twice. After a mismatch, read from `expected` to find out whose records are there.
+    pub async fn append_at(
+        &self,
+        topic: &str,
+        partition: u32,
+        expected: Offset,
+        records: impl IntoIterator<Item = ProducerRecord>,
+    ) -> Result<Offset, ClientError> {
+        let records: Vec<ProducerRecord> = records.into_iter().collect();
+        if let Some(other) =
+            records.iter().filter_map(|record| record.partition).find(|named| *named != partition)
+        {
+            let message =
+                format!("a record for partition {other} cannot be appended to partition {partition}");
+            return Err(ApiError::new(Reason::InvalidRequest, message).into());
+        }
+        let request = v1::ProduceRequest {
+            topic: topic.to_owned(),
+            partition: Some(partition),
+            records: records.into_iter().map(ProducerRecord::into_proto).collect(),
+            expected_offset: Some(expected.get()),
+            ..v1::ProduceRequest::default()
+        };
+        Ok(Offset::new(self.unstable().produce(request).await?.next_offset()))
+    }
+
     /// Returns the offsets that a partition contains: from its log start offset to its high watermark.
     ///
     /// # Errors

@@ -7,6 +7,7 @@ use thiserror::Error;
 
 /// Invalid TLS files or settings.
 #[derive(Clone, Debug, Error)]
+#[non_exhaustive]
 pub enum TlsError {
     /// A file cannot be read.
     #[error("cannot read {}: {source}", file.display())]

@@ -97,7 +97,12 @@ pub(crate) fn parse_record(json: &[u8]) -> Result<ProducerRecord, String> {
     let key = bytes_of("key", parsed.key, parsed.key_base64)?;
     let headers = parsed.headers.into_iter().map(header).collect::<Result<_, _>>()?;
     let time = parsed.create_time.map(|time| parse_create_time(&time)).transpose()?;
-    Ok(ProducerRecord { key, value, headers, create_time: time.map(Timestamp::new), partition: None })
+    let mut record = ProducerRecord::default();
+    record.key = key;
+    record.value = value;
+    record.headers = headers;
+    record.create_time = time.map(Timestamp::new);
+    Ok(record)
 }
 
 /// Parses a time as [`format_time`] writes it. Before the year 0 and after 9999, that is a number of milliseconds. Such

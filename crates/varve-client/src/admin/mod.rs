@@ -16,6 +16,7 @@
 //! # }
 //! ```
 
+mod access;
 mod groups;
 mod reset;
 mod servers;
@@ -23,9 +24,10 @@ mod topic_options;
 mod topics;
 mod users;
 
+pub use access::AccessDecision;
 pub use groups::{Group, GroupMember, GroupPosition, GroupState, GroupSummary};
 pub use reset::{OffsetChange, ResetError};
-pub use servers::{Server, ServerState};
+pub use servers::{ClusterHealth, Server, ServerState};
 pub use topic_options::{CleanupPolicy, TopicOptions, TopicSetting, TopicSettings};
 pub use topics::{Partition, Topic, TopicSummary};
 pub use users::User;

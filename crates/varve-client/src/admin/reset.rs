@@ -24,6 +24,7 @@ pub struct OffsetChange {
 
 /// Why a reset cannot be planned.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum ResetError {
     /// The topic has no such partition.
     #[error("topic {topic} has no partition {partition}")]

@@ -47,6 +47,24 @@ pub enum ServerState {
     Unknown,
 }
 
+/// The health of a cluster, as one of its servers sees it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ClusterHealth {
+    /// Whether there are no problems.
+    pub is_healthy: bool,
+    /// For people: the problems, the most severe first.
+    pub problems: Vec<String>,
+    /// For people: other conditions that need attention.
+    pub warnings: Vec<String>,
+    /// The servers that are not alive.
+    pub dead_servers: Vec<NodeId>,
+    /// The number of partitions without a leader, which accept no records.
+    pub leaderless_partitions: u32,
+    /// The number of partitions with too few live replicas.
+    pub under_replicated_partitions: u32,
+}
+
 impl Server {
     fn from_proto(server: v1::Server) -> Self {
         Self {
@@ -75,6 +93,22 @@ impl Admin<'_> {
     /// `NOT_INITIALIZED` if the server does not belong to a cluster yet; otherwise as for any call.
     pub async fn servers(self) -> Result<Vec<Server>, ClientError> {
         Ok(self.client.unstable().servers().await?.servers.into_iter().map(Server::from_proto).collect())
+    }
+
+    /// Returns the health of the cluster.
+    ///
+    /// # Errors
+    /// `NOT_INITIALIZED` if the server does not belong to a cluster yet; otherwise as for any call.
+    pub async fn cluster_health(self) -> Result<ClusterHealth, ClientError> {
+        let health = self.client.unstable().cluster_health().await?;
+        Ok(ClusterHealth {
+            is_healthy: health.healthy,
+            problems: health.problems,
+            warnings: health.warnings,
+            dead_servers: health.dead_servers.into_iter().map(NodeId::new).collect(),
+            leaderless_partitions: health.leaderless_partitions,
+            under_replicated_partitions: health.under_replicated_partitions,
+        })
     }
 
     /// Starts moving all replicas off a server, so that it can be removed; `cancel` stops this. The cluster

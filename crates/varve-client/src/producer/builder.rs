@@ -21,6 +21,7 @@ pub const ACK_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// When a batch counts as appended.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Acks {
     /// After it is committed and synced to disk on a majority of the replicas. Only this guarantees
     /// durability.

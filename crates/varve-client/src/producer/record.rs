@@ -1,6 +1,8 @@
 //! The records that a producer sends.
 
 use bytes::Bytes;
+use varve_api::time::timestamp_from_ms;
+use varve_api::v1;
 use varve_env::telemetry::TraceContext;
 use varve_types::{Header, Timestamp};
 
@@ -9,6 +11,7 @@ const RECORD_OVERHEAD_BYTES: usize = 32;
 
 /// A record to append. [`Bytes`] are not copied until the batch is encoded.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct ProducerRecord {
     /// The partition; `None` chooses it by the key, or evenly without a key.
     pub partition: Option<u32>,
@@ -59,6 +62,16 @@ impl ProducerRecord {
     pub fn create_time(mut self, time: Timestamp) -> Self {
         self.create_time = Some(time);
         self
+    }
+
+    pub(crate) fn into_proto(self) -> v1::ProduceRecord {
+        let header = |Header { name, value }| v1::Header { name, value };
+        v1::ProduceRecord {
+            key: self.key,
+            value: self.value,
+            headers: self.headers.into_iter().map(header).collect(),
+            create_time: self.create_time.map(|time| timestamp_from_ms(time.get())),
+        }
     }
 
     /// Whether the record has its own trace context.

@@ -128,7 +128,7 @@ impl Requests<'_> {
         self.client.init_producer_until(name, self.client.deadline()).await
     }
 
-    /// Appends one batch, as given in the request: for conditional appends and tools. [`crate::Client::producer`]
+    /// Appends one batch, as given in the request: for tools. [`crate::Client::producer`]
     /// adds batching, pipelining and idempotence.
     ///
     /// If it is unknown whether the batch was appended, only a request of an idempotent producer is retried.

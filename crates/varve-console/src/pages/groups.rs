@@ -383,7 +383,7 @@ async fn plan(console: &Console, fields: &Fields) -> Result<Vec<OffsetChange>, P
         ResetError::NoOffset { start, end, .. } => {
             Problem::invalid(error.to_string()).advice(format!("Its offsets are {start} to {end}."))
         }
-        ResetError::NoPartition { .. } => Problem::invalid(error.to_string()),
+        _ => Problem::invalid(error.to_string()),
     })
 }
 

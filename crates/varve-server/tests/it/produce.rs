@@ -4,7 +4,8 @@ use bytes::Bytes;
 use varve_api::status::from_status;
 use varve_api::time::timestamp_from_ms;
 use varve_api::v1;
-use varve_types::{Compression, Reason, meta};
+use varve_client::{Client, ProducerRecord};
+use varve_types::{Compression, Offset, Reason, meta};
 
 use crate::support::{
     TOPIC, TestNode, batch, consume_from, encoded, produced_by, record, refused, values, within,
@@ -227,4 +228,22 @@ async fn concurrent_produces_create_a_missing_topic_once() {
     let mut offsets = within(futures::future::join_all(sends)).await;
     offsets.sort_unstable();
     assert_eq!(offsets, (0..32).collect::<Vec<_>>());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rust_client_appends_only_at_the_expected_offset() {
+    let mut node = TestNode::start().await;
+    let client = within(Client::connect(&node.node.rpc_addr().to_string())).await.unwrap();
+    let records = || [ProducerRecord::new("one").key("k").header("h", "v"), ProducerRecord::new("two")];
+    let end = within(client.append_at(TOPIC, 0, Offset::new(0), records())).await.unwrap();
+    assert_eq!(end, Offset::new(2));
+    let repeated = within(client.append_at(TOPIC, 0, Offset::new(0), records())).await.unwrap_err();
+    assert_eq!(repeated.reason(), Some(Reason::ExpectedOffsetMismatch));
+    let elsewhere = within(client.append_at(TOPIC, 0, end, [ProducerRecord::new("x").partition(1)])).await;
+    assert_eq!(elsewhere.unwrap_err().reason(), Some(Reason::InvalidRequest));
+
+    assert_eq!(node.all_values().await, ["one", "two"]);
+    let mut consumer = within(client.consumer(TOPIC).build()).await.unwrap();
+    let first = within(consumer.next()).await.unwrap().unwrap();
+    assert_eq!((first.key, first.headers), (Some("k".into()), records()[0].headers.clone()));
 }

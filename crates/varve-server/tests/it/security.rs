@@ -241,11 +241,12 @@ async fn node_can_limit_itself_to_describing() {
     };
     let console = connect(certificates.node("node-1")).await;
     for object in [TOPIC, "group:billing", "*"] {
-        let decisions = within(console.unstable().check_access("", object)).await.unwrap().decisions;
-        let allowed = decisions.iter().filter(|decision| decision.allowed);
+        let decisions = within(console.admin().check_access(None, object)).await.unwrap();
+        let allowed = decisions.iter().filter(|decision| decision.is_allowed);
         assert_eq!(allowed.map(|decision| decision.action.as_str()).collect::<Vec<_>>(), ["describe"]);
     }
     within(console.unstable().describe_topic(TOPIC)).await.unwrap();
+    assert_eq!(within(console.admin().cluster_health()).await.unwrap().dead_servers, []);
     let error = within(console.admin().delete_topic(TOPIC)).await.unwrap_err().to_string();
     assert!(error.contains("may not delete"), "{error}");
     // A client gains nothing by it.

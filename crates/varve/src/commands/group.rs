@@ -264,6 +264,7 @@ async fn reset_failure(connection: &Connection, args: &ResetArgs, error: ResetEr
             connection.topic_failure(format!("describe topic {}", args.topic), &args.topic, error).await
         }
         ResetError::Client(error) => failure(connection, "reset", &args.group, error).await,
+        _ => Failure::new(Exit::General, error.to_string()),
     }
 }
 

@@ -272,7 +272,7 @@ impl RecordReader {
                 Failure::new(Exit::General, format!("{position} is not a valid record: {problem}"))
             })?,
             InputFormat::Line => self.split_key(text),
-            InputFormat::Raw => ProducerRecord { value: Some(text), ..ProducerRecord::default() },
+            InputFormat::Raw => ProducerRecord::new(text),
         };
         record.headers.extend(self.headers.iter().cloned());
         record.partition = self.partition;
@@ -315,13 +315,9 @@ impl RecordReader {
             && let Some(key_len) = delimiter.find(&text)
         {
             let value_start = key_len + delimiter.needle().len();
-            return ProducerRecord {
-                key: Some(text.slice(..key_len)),
-                value: Some(text.slice(value_start..)),
-                ..ProducerRecord::default()
-            };
+            return ProducerRecord::new(text.slice(value_start..)).key(text.slice(..key_len));
         }
-        ProducerRecord { value: Some(text), ..ProducerRecord::default() }
+        ProducerRecord::new(text)
     }
 }
 
