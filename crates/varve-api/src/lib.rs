@@ -4,6 +4,7 @@
 //!
 //! - [`v1`]: `varve.v1`, the services for Varve's clients.
 //! - [`log_v1`]: `log.v1`, the service of the book *Distributed Services with Go*.
+//! - [`Rpc`]: the RPC that a request of `varve.v1` belongs to, so that one function can send all of them.
 //! - [`FILE_DESCRIPTOR_SET`]: the descriptors of both, for server reflection.
 //! - [`status`]: conversion between errors and gRPC statuses.
 //!
@@ -19,6 +20,19 @@ pub mod time;
 
 pub use body::with_end_callback;
 pub use prost_types;
+pub use tonic_prost::ProstCodec;
+
+/// The request of an RPC of `varve.v1` with one request and one response. The implementations are generated.
+pub trait Rpc: prost::Message + Clone + 'static {
+    /// `/package.Service/Method`.
+    const PATH: &'static str;
+    /// Whether a client may send the request again if the answer was lost: the RPC has an `idempotency_level`.
+    const IS_IDEMPOTENT: bool;
+    /// The answer.
+    type Response: prost::Message + Default + 'static;
+}
+
+include!("generated/rpcs.rs");
 
 /// `varve.v1`: messages, clients and servers, generated from `proto/varve/v1`.
 ///

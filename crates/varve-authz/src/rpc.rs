@@ -60,14 +60,10 @@ impl RpcRule {
     }
 }
 
-/// Every RPC that a server accepts. A test compares it with the protos.
+/// Every RPC that a server accepts. It refuses all others.
 ///
-/// - `GetServers` returns no more than addresses, which clients need first.
-/// - `ListTopics` and `ListGroups` return only what the caller may describe.
-/// - `GroupService/Heartbeat` and `CommitOffsets` also require permission to consume the topics that they name.
-/// - `ProduceStream` also checks each batch.
-/// - `CheckAccess` about another subject requires permission to administer the cluster.
-/// - `DescribeTopic` with `create_missing` creates a topic only if the caller may.
+/// The access guard and the metrics of requests read this table. One test compares it with the protos, and another
+/// one writes it to `docs/authorization.md`. That page also lists the permissions that handlers check in addition.
 pub const RPCS: &[RpcRule] = &[
     allowed("varve.v1.LogService/Produce", Action::Produce, RpcObject::Topic),
     allowed("varve.v1.LogService/ProduceStream", Action::Produce, RpcObject::SomeTopic).long_lived(),
@@ -146,5 +142,56 @@ mod tests {
         }
         assert_eq!(rpc_rule("/varve.v1.LogService/Drop"), None);
         assert_eq!(rpc_rule(""), None);
+    }
+
+    const TABLE_HEADER: &str = "| gRPC request | requires |\n|---|---|\n";
+
+    fn in_words(requirement: Requirement) -> String {
+        match requirement {
+            Requirement::Anyone => "nothing".to_owned(),
+            Requirement::Authenticated => "a valid certificate or password".to_owned(),
+            Requirement::Peer => "the certificate of a server of the cluster".to_owned(),
+            Requirement::Allowed(action, RpcObject::Topic) => format!("`{action}` on the topic"),
+            Requirement::Allowed(action, RpcObject::Group) => format!("`{action}` on the group"),
+            Requirement::Allowed(action, RpcObject::DefaultTopic) => {
+                format!("`{action}` on the topic `default`")
+            }
+            Requirement::Allowed(action, RpcObject::Cluster) => format!("`{action}` on `*`"),
+            Requirement::Allowed(action, RpcObject::SomeTopic) => format!("`{action}` on any topic"),
+        }
+    }
+
+    /// [`RPCS`] in Markdown. RPCs of one service with the same requirement share a row.
+    fn table() -> String {
+        let mut rows: Vec<(&str, Requirement, String)> = Vec::new();
+        for rule in RPCS {
+            let name = rule.method.trim_start_matches("varve.v1.");
+            let (service, method) = name.split_once('/').expect("a service and a method");
+            match rows.iter_mut().find(|row| row.0 == service && row.1 == rule.requirement) {
+                Some((_, _, names)) => *names += &format!(", `{method}`"),
+                None => rows.push((service, rule.requirement, format!("`{service}.{method}`"))),
+            }
+        }
+        let mut table = TABLE_HEADER.to_owned();
+        for (_, requirement, names) in rows {
+            table += &format!("| {names} | {} |\n", in_words(requirement));
+        }
+        table
+    }
+
+    #[test]
+    fn generated_table_in_the_documentation_is_current() {
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/authorization.md");
+        let page = std::fs::read_to_string(path).expect("the page exists");
+        let (before, rest) = page.split_once(TABLE_HEADER).expect("the page has the table");
+        let (_, after) = rest.split_once("\n\n").expect("text follows the table");
+        let expected = format!("{before}{}\n{after}", table());
+        if std::env::var_os("VARVE_GENERATE").is_some() {
+            return std::fs::write(path, expected).expect("the page is writable");
+        }
+        assert!(
+            page == expected,
+            "docs/authorization.md is out of date: run `VARVE_GENERATE=1 cargo test -p varve-authz generated`"
+        );
     }
 }

@@ -6,14 +6,17 @@ use std::task::{Context, Poll};
 
 use futures::future::{BoxFuture, Either, FutureExt};
 use http::header::AUTHORIZATION;
+use http::uri::PathAndQuery;
 use http::{HeaderName, HeaderValue, Request, Response};
 use http_body_util::BodyExt;
 use tonic::body::Body;
+use tonic::client::Grpc;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 use tower::Service;
 use varve_api::headers::{CLUSTER, DESCRIBE_ONLY, FORWARD, FORWARD_NEVER};
-use varve_api::with_end_callback;
+use varve_api::limits::MESSAGE_BYTES_MAX;
+use varve_api::{ProstCodec, Rpc, with_end_callback};
 use varve_env::telemetry::{KeyValue, Span, SpanKind, Spans, TraceContext};
 
 use crate::ClientBuilder;
@@ -67,6 +70,16 @@ impl CallChannel {
     /// Counts the frames of the response body in `received`.
     pub(crate) fn counting_frames(self, received: ReceivedFrames) -> Self {
         Self { received_frames: Some(received), ..self }
+    }
+
+    /// Sends a request to its RPC, and waits for the response.
+    pub(crate) async fn send<R: Rpc>(self, request: R) -> Result<tonic::Response<R::Response>, Status> {
+        let mut grpc = Grpc::new(self)
+            .max_decoding_message_size(MESSAGE_BYTES_MAX)
+            .max_encoding_message_size(MESSAGE_BYTES_MAX);
+        grpc.ready().await.map_err(|error| Status::unknown(format!("the channel is not ready: {error}")))?;
+        let path = PathAndQuery::from_static(R::PATH);
+        grpc.unary(tonic::Request::new(request), path, ProstCodec::default()).await
     }
 }
 

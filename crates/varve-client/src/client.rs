@@ -11,11 +11,8 @@ use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
 use varve_api::limits::MESSAGE_BYTES_MAX;
 use varve_api::status::{code, from_status};
-use varve_api::v1;
-use varve_api::v1::cluster_service_client::ClusterServiceClient;
-use varve_api::v1::debug_service_client::DebugServiceClient;
-use varve_api::v1::group_service_client::GroupServiceClient;
 use varve_api::v1::log_service_client::LogServiceClient;
+use varve_api::{Rpc, v1};
 use varve_env::Env;
 use varve_types::{ApiError, Reason, TopicName, meta};
 
@@ -107,11 +104,14 @@ impl Client {
 
     pub(crate) async fn fetch_servers(&self, deadline: Instant) -> Result<v1::GetServersResponse, ApiError> {
         let resolver = &self.inner.resolver;
-        let call = |channel, request: v1::GetServersRequest| async move {
-            cluster_service(channel).get_servers(request).await
-        };
-        let (servers, answered_by) =
-            call_any_server(resolver, self.attempts(deadline), true, v1::GetServersRequest {}, call).await?;
+        let (servers, answered_by) = call_any_server(
+            resolver,
+            self.attempts(deadline),
+            true,
+            v1::GetServersRequest {},
+            CallChannel::send,
+        )
+        .await?;
         resolver.update(&servers, &answered_by);
         Ok(servers)
     }
@@ -155,57 +155,35 @@ impl Client {
     }
 
     /// Sends a request to any server, and retries on others as `docs/errors.md` allows.
-    pub(crate) async fn call_any<R, T, F, Fut>(
-        &self,
-        idempotent: bool,
-        request: R,
-        call: F,
-    ) -> Result<T, ClientError>
-    where
-        R: Clone,
-        F: Fn(CallChannel, R) -> Fut,
-        Fut: Future<Output = Result<Response<T>, Status>>,
-    {
-        self.call_any_with(self.attempts(self.deadline()), idempotent, request, call).await
+    pub(crate) async fn call<R: Rpc>(&self, request: R) -> Result<R::Response, ClientError> {
+        self.call_with(self.attempts(self.deadline()), R::IS_IDEMPOTENT, request).await
     }
 
-    /// Like [`Client::call_any`], with other time limits.
-    pub(crate) async fn call_any_with<R, T, F, Fut>(
+    /// Like [`Client::call`], with other time limits, or for an RPC of which only some requests are idempotent.
+    pub(crate) async fn call_with<R: Rpc>(
         &self,
         attempts: Attempts,
         idempotent: bool,
         request: R,
-        call: F,
-    ) -> Result<T, ClientError>
-    where
-        R: Clone,
-        F: Fn(CallChannel, R) -> Fut,
-        Fut: Future<Output = Result<Response<T>, Status>>,
-    {
-        Ok(call_any_server(&self.inner.resolver, attempts, idempotent, request, call).await?.0)
+    ) -> Result<R::Response, ClientError> {
+        Ok(call_any_server(&self.inner.resolver, attempts, idempotent, request, CallChannel::send).await?.0)
     }
 
     /// Sends a request to a replica of a partition. Retries as `docs/errors.md` allows, and follows leader
     /// changes.
-    pub(crate) async fn call_partition<R, T, F, Fut>(
+    pub(crate) async fn call_partition<R: Rpc>(
         &self,
         target: Target<'_>,
         idempotent: bool,
         mut attempts: Attempts,
         request: R,
-        call: F,
-    ) -> Result<T, ClientError>
-    where
-        R: Clone,
-        F: Fn(CallChannel, R) -> Fut,
-        Fut: Future<Output = Result<Response<T>, Status>>,
-    {
+    ) -> Result<R::Response, ClientError> {
         loop {
             let error = match self.locate(target, attempts.avoided(), attempts.deadline()).await {
                 Err(error) => error,
                 Ok(addr) => {
                     let timeout = attempts.next_timeout(idempotent)?;
-                    let call = |channel| call(channel, request.clone());
+                    let call = |channel: CallChannel| channel.send(request.clone());
                     match self.attempt(&addr, timeout, call).await {
                         Ok((answer, _)) => return Ok(answer),
                         Err(error) => {
@@ -413,8 +391,8 @@ impl Client {
             let resolver = &self.inner.resolver;
             let request = v1::DescribeTopicRequest { name: topic.to_string(), create_missing: create };
             // Only the placement is needed, not the offsets that other nodes would have to report.
-            let call = |channel: CallChannel, request: v1::DescribeTopicRequest| async move {
-                cluster_service(channel.without_forwarding()).describe_topic(request).await
+            let call = |channel: CallChannel, request: v1::DescribeTopicRequest| {
+                channel.without_forwarding().send(request)
             };
             let (answer, answered_by) =
                 call_any_server(resolver, self.attempts(deadline), true, request, call).await?;
@@ -442,9 +420,7 @@ impl Client {
         }
         let request = v1::DescribeTopicRequest { name: topic.to_string(), create_missing: false };
         // With forwarding, the answer would wait for reports of all servers, and thus for the one that is paused.
-        let call = |channel: CallChannel| async move {
-            cluster_service(channel.without_forwarding()).describe_topic(request).await
-        };
+        let call = |channel: CallChannel| channel.without_forwarding().send(request);
         let answer = attempt_on_server(resolver, &other, LEADER_CHECK_TIMEOUT, call).await;
         if let Ok((v1::DescribeTopicResponse { topic: Some(described), .. }, _)) = answer
             && self.inner.metadata.update_newer(topic, &described)
@@ -476,8 +452,8 @@ impl Client {
 
 /// Finds a server that answers. A server without a cluster counts, since it may be about to be initialized.
 async fn find_server(resolver: &Resolver, attempts: Attempts) -> Result<(), ApiError> {
-    let call = |channel, request: v1::GetServersRequest| async move {
-        match cluster_service(channel).get_servers(request).await {
+    let call = |channel: CallChannel, request: v1::GetServersRequest| async move {
+        match channel.send(request).await {
             Err(status) if from_status(&status).reason == Reason::NotInitialized => {
                 Ok(Response::new(v1::GetServersResponse::default()))
             }
@@ -590,26 +566,11 @@ fn rounded(duration: Duration) -> Duration {
     Duration::from_millis(ms / unit_ms * unit_ms)
 }
 
-/// A client of `varve.v1.LogService` with this client's message limits.
+/// A client for the streams of `varve.v1.LogService`, with this client's message limits.
 pub(crate) fn log_service(channel: CallChannel) -> LogServiceClient<CallChannel> {
     LogServiceClient::new(channel)
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX)
-}
-
-/// A client of `varve.v1.ClusterService` with this client's message limits.
-pub(crate) fn cluster_service(channel: CallChannel) -> ClusterServiceClient<CallChannel> {
-    ClusterServiceClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX)
-}
-
-/// A client of `varve.v1.GroupService` with this client's message limits.
-pub(crate) fn group_service(channel: CallChannel) -> GroupServiceClient<CallChannel> {
-    GroupServiceClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX)
-}
-
-/// A client of `varve.v1.DebugService` with this client's message limits.
-pub(crate) fn debug_service(channel: CallChannel) -> DebugServiceClient<CallChannel> {
-    DebugServiceClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX)
 }
 
 pub(crate) fn partition_not_found(topic: &TopicName, partition: u32, partitions: u32) -> ApiError {

@@ -15,7 +15,7 @@ use varve_api::v1::read_from::Start;
 use varve_types::{ApiError, NodeId, Offset, Reason, TopicName};
 
 use crate::call_channel::CallChannel;
-use crate::client::{Target, call_any_server, cluster_service, log_service};
+use crate::client::{Target, call_any_server};
 use crate::resolver::Resolver;
 use crate::retry::Attempts;
 use crate::{Client, ClientBuilder, ClientError, ClusterAddress, ProducerRecord, ReadConsistency, ReadFrom};
@@ -119,10 +119,7 @@ impl Client {
         let request = v1::GetTailRequest { topic: topic.to_string(), partition, consistency };
         let target = Target { topic: &topic, partition, replica: self.replica_for(consistency) };
         let attempts = self.attempts(deadline).read_only();
-        self.call_partition(target, true, attempts, request, |channel, request| async move {
-            log_service(channel).get_tail(request).await
-        })
-        .await
+        self.call_partition(target, true, attempts, request).await
     }
 
     /// Allocates an id for an idempotent producer.
@@ -132,10 +129,7 @@ impl Client {
         deadline: Instant,
     ) -> Result<v1::InitProducerResponse, ClientError> {
         let request = v1::InitProducerRequest { name: name.into(), ..Default::default() };
-        self.call_any_with(self.attempts(deadline), true, request, |channel, request| async move {
-            log_service(channel).init_producer(request).await
-        })
-        .await
+        self.call_with(self.attempts(deadline), true, request).await
     }
 }
 
@@ -178,10 +172,7 @@ impl ClientBuilder {
         let resolver = Resolver::new(&address, self);
         let lost = lost.iter().map(|server| server.get()).collect();
         let request = v1::RecoverControllerRequest { lost, accept_data_loss };
-        let call = |channel, request: v1::RecoverControllerRequest| async move {
-            cluster_service(channel).recover_controller(request).await
-        };
-        call_any_server(&resolver, attempts, !accept_data_loss, request, call).await?;
+        call_any_server(&resolver, attempts, !accept_data_loss, request, CallChannel::send).await?;
         Ok(())
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::display::groups::GroupLag;
 use futures::future::join_all;
 use varve_api::time::duration_from_proto;
-use varve_api::v1::{GetHistoryResponse, HistoryInterval, Server};
+use varve_api::v1::{GetHistoryRequest, GetHistoryResponse, HistoryInterval, Server};
 use varve_client::Client;
 
 use crate::chart::Series;
@@ -43,8 +43,11 @@ impl Activity {
     /// That of one server if none returns its history, for example because the user may not read it.
     pub(crate) async fn read(client: &Client, servers: &[Server], group: &str) -> Result<Self, Problem> {
         let alive: Vec<&Server> = servers.iter().filter(|server| server.alive).collect();
-        let reads: Vec<_> =
-            alive.iter().map(|server| client.unstable().history(&server.rpc_addr, group)).collect();
+        let request = GetHistoryRequest { group: group.to_owned() };
+        let reads: Vec<_> = alive
+            .iter()
+            .map(|server| client.unstable().call_server(&server.rpc_addr, request.clone()))
+            .collect();
         let mut histories = BTreeMap::new();
         let mut problem = None;
         for (server, history) in alive.iter().zip(join_all(reads).await) {

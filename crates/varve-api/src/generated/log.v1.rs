@@ -284,41 +284,43 @@ pub mod log_server {
         async fn produce(
             &self,
             request: tonic::Request<super::ProduceRequest>,
-        ) -> std::result::Result<tonic::Response<super::ProduceResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ProduceResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// Consume reads the record at one offset. If there is none, it fails with the
         /// code 404, as the book's server does, although gRPC does not define it.
         async fn consume(
             &self,
             request: tonic::Request<super::ConsumeRequest>,
-        ) -> std::result::Result<tonic::Response<super::ConsumeResponse>, tonic::Status>;
-        /// Server streaming response type for the ConsumeStream method.
-        type ConsumeStreamStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::ConsumeResponse, tonic::Status>,
-            >
-            + std::marker::Send
-            + 'static;
+        ) -> std::result::Result<
+            tonic::Response<super::ConsumeResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// ConsumeStream reads all records from an offset, and follows new ones.
         async fn consume_stream(
             &self,
             request: tonic::Request<super::ConsumeRequest>,
         ) -> std::result::Result<
-            tonic::Response<Self::ConsumeStreamStream>,
+            tonic::Response<BoxStream<super::ConsumeResponse>>,
             tonic::Status,
-        >;
-        /// Server streaming response type for the ProduceStream method.
-        type ProduceStreamStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::ProduceResponse, tonic::Status>,
-            >
-            + std::marker::Send
-            + 'static;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// ProduceStream appends each record of the stream, and answers in order.
         async fn produce_stream(
             &self,
             request: tonic::Request<tonic::Streaming<super::ProduceRequest>>,
         ) -> std::result::Result<
-            tonic::Response<Self::ProduceStreamStream>,
+            tonic::Response<BoxStream<super::ProduceResponse>>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// GetServers returns the servers of the cluster.
         async fn get_servers(
             &self,
@@ -326,7 +328,9 @@ pub mod log_server {
         ) -> std::result::Result<
             tonic::Response<super::GetServersResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
     }
     /// Log is the service of the book "Distributed Services with Go". It is
     /// wire-compatible, so that the book's clients work without changes. It serves
@@ -505,7 +509,7 @@ pub mod log_server {
                     > tonic::server::ServerStreamingService<super::ConsumeRequest>
                     for ConsumeStreamSvc<T> {
                         type Response = super::ConsumeResponse;
-                        type ResponseStream = T::ConsumeStreamStream;
+                        type ResponseStream = BoxStream<super::ConsumeResponse>;
                         type Future = BoxFuture<
                             tonic::Response<Self::ResponseStream>,
                             tonic::Status,
@@ -549,7 +553,7 @@ pub mod log_server {
                     impl<T: Log> tonic::server::StreamingService<super::ProduceRequest>
                     for ProduceStreamSvc<T> {
                         type Response = super::ProduceResponse;
-                        type ResponseStream = T::ProduceStreamStream;
+                        type ResponseStream = BoxStream<super::ProduceResponse>;
                         type Future = BoxFuture<
                             tonic::Response<Self::ResponseStream>,
                             tonic::Status,

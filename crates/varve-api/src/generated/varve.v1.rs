@@ -597,8 +597,8 @@ pub mod log_service_client {
             self
         }
         /// Produce appends a batch atomically. Errors: RECORD_TOO_LARGE,
-        /// BATCH_TOO_LARGE, INVALID_BATCH, EXPECTED_OFFSET_MISMATCH, FENCED,
-        /// OUT_OF_ORDER_SEQUENCE, UNKNOWN_PRODUCER, NOT_LEADER, NO_LEADER,
+        /// BATCH_TOO_LARGE, INVALID_BATCH, KEY_MISSING, EXPECTED_OFFSET_MISMATCH,
+        /// FENCED, OUT_OF_ORDER_SEQUENCE, UNKNOWN_PRODUCER, NOT_LEADER, NO_LEADER,
         /// COMMIT_UNKNOWN, DISK_FULL, STORAGE_STOPPED, DATA_LOSS, QUOTA.
         pub async fn produce(
             &mut self,
@@ -779,19 +779,18 @@ pub mod log_service_server {
     #[async_trait]
     pub trait LogService: std::marker::Send + std::marker::Sync + 'static {
         /// Produce appends a batch atomically. Errors: RECORD_TOO_LARGE,
-        /// BATCH_TOO_LARGE, INVALID_BATCH, EXPECTED_OFFSET_MISMATCH, FENCED,
-        /// OUT_OF_ORDER_SEQUENCE, UNKNOWN_PRODUCER, NOT_LEADER, NO_LEADER,
+        /// BATCH_TOO_LARGE, INVALID_BATCH, KEY_MISSING, EXPECTED_OFFSET_MISMATCH,
+        /// FENCED, OUT_OF_ORDER_SEQUENCE, UNKNOWN_PRODUCER, NOT_LEADER, NO_LEADER,
         /// COMMIT_UNKNOWN, DISK_FULL, STORAGE_STOPPED, DATA_LOSS, QUOTA.
         async fn produce(
             &self,
             request: tonic::Request<super::ProduceRequest>,
-        ) -> std::result::Result<tonic::Response<super::ProduceResponse>, tonic::Status>;
-        /// Server streaming response type for the ProduceStream method.
-        type ProduceStreamStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::ProduceStreamResponse, tonic::Status>,
-            >
-            + std::marker::Send
-            + 'static;
+        ) -> std::result::Result<
+            tonic::Response<super::ProduceResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// ProduceStream pipelines batches: the server accepts requests before earlier
         /// ones are committed, and answers them in order. A rejected batch does not
         /// end the stream. Later batches continue, but those of an idempotent producer
@@ -802,21 +801,22 @@ pub mod log_service_server {
             &self,
             request: tonic::Request<tonic::Streaming<super::ProduceStreamRequest>>,
         ) -> std::result::Result<
-            tonic::Response<Self::ProduceStreamStream>,
+            tonic::Response<BoxStream<super::ProduceStreamResponse>>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// Consume reads a bounded part of a partition. Errors: OFFSET_TRIMMED,
         /// OFFSET_BEYOND_TAIL, NOT_LEADER, NO_LEADER, DATA_LOSS, TOPIC_RECREATED.
         async fn consume(
             &self,
             request: tonic::Request<super::ConsumeRequest>,
-        ) -> std::result::Result<tonic::Response<super::ConsumeResponse>, tonic::Status>;
-        /// Server streaming response type for the ConsumeStream method.
-        type ConsumeStreamStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::ConsumeStreamResponse, tonic::Status>,
-            >
-            + std::marker::Send
-            + 'static;
+        ) -> std::result::Result<
+            tonic::Response<super::ConsumeResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// ConsumeStream reads until a bound is reached, and then ends with OK.
         /// Without a bound it follows new records until the client cancels. HTTP/2
         /// flow control limits the data sent to a slow client. Errors: as for Consume.
@@ -824,15 +824,22 @@ pub mod log_service_server {
             &self,
             request: tonic::Request<super::ConsumeStreamRequest>,
         ) -> std::result::Result<
-            tonic::Response<Self::ConsumeStreamStream>,
+            tonic::Response<BoxStream<super::ConsumeStreamResponse>>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// GetTail returns the start and end of a partition. Errors: NOT_LEADER and
         /// NO_LEADER.
         async fn get_tail(
             &self,
             request: tonic::Request<super::GetTailRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetTailResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::GetTailResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// InitProducer allocates the id and epoch of an idempotent producer. Errors:
         /// NOT_LEADER, NO_LEADER, COMMIT_UNKNOWN, DISK_FULL, STORAGE_STOPPED, QUOTA;
         /// PERMISSION_DENIED if the name belongs to another subject. Retries are
@@ -843,7 +850,9 @@ pub mod log_service_server {
         ) -> std::result::Result<
             tonic::Response<super::InitProducerResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
     }
     /// LogService produces and consumes records. log.v1.Log, the service of the book
     /// "Distributed Services with Go", is available on the same port.
@@ -984,7 +993,7 @@ pub mod log_service_server {
                     > tonic::server::StreamingService<super::ProduceStreamRequest>
                     for ProduceStreamSvc<T> {
                         type Response = super::ProduceStreamResponse;
-                        type ResponseStream = T::ProduceStreamStream;
+                        type ResponseStream = BoxStream<super::ProduceStreamResponse>;
                         type Future = BoxFuture<
                             tonic::Response<Self::ResponseStream>,
                             tonic::Status,
@@ -1077,7 +1086,7 @@ pub mod log_service_server {
                     > tonic::server::ServerStreamingService<super::ConsumeStreamRequest>
                     for ConsumeStreamSvc<T> {
                         type Response = super::ConsumeStreamResponse;
-                        type ResponseStream = T::ConsumeStreamStream;
+                        type ResponseStream = BoxStream<super::ConsumeStreamResponse>;
                         type Future = BoxFuture<
                             tonic::Response<Self::ResponseStream>,
                             tonic::Status,
@@ -2636,13 +2645,9 @@ pub mod cluster_service_server {
         ) -> std::result::Result<
             tonic::Response<super::GetServersResponse>,
             tonic::Status,
-        >;
-        /// Server streaming response type for the WatchServers method.
-        type WatchServersStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::WatchServersResponse, tonic::Status>,
-            >
-            + std::marker::Send
-            + 'static;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// WatchServers returns the result of GetServers, immediately and after each
         /// change. It sends a heartbeat every second in between; without one, clients
         /// should watch another server. A server that is about to stop ends the stream
@@ -2651,9 +2656,11 @@ pub mod cluster_service_server {
             &self,
             request: tonic::Request<super::WatchServersRequest>,
         ) -> std::result::Result<
-            tonic::Response<Self::WatchServersStream>,
+            tonic::Response<BoxStream<super::WatchServersResponse>>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// GetClusterHealth returns the problems of the cluster as known to the
         /// answering server. It also asks the other servers for their local problems,
         /// unless forwarding is disabled for the call.
@@ -2663,7 +2670,9 @@ pub mod cluster_service_server {
         ) -> std::result::Result<
             tonic::Response<super::GetClusterHealthResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// InitCluster creates a new cluster on a server that belongs to none and was
         /// not configured to create one. Servers that it finds by gossip join the
         /// cluster. Errors: CLUSTER_EXISTS if the server, or one that it sees, belongs
@@ -2674,7 +2683,9 @@ pub mod cluster_service_server {
         ) -> std::result::Result<
             tonic::Response<super::InitClusterResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// JoinCluster adds a new server to the cluster and returns its node id. It is
         /// called by servers, not by clients. Errors: INVALID_REQUEST,
         /// NODE_NAME_TAKEN, CHANGE_REFUSED, PERMISSION_DENIED, QUOTA.
@@ -2684,7 +2695,9 @@ pub mod cluster_service_server {
         ) -> std::result::Result<
             tonic::Response<super::JoinClusterResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// TransferLeadership transfers the leadership of a partition or of the
         /// controller to another server, and waits for the new leader. Errors:
         /// TOPIC_NOT_FOUND, PARTITION_NOT_FOUND, NODE_NOT_FOUND, CHANGE_REFUSED,
@@ -2695,7 +2708,9 @@ pub mod cluster_service_server {
         ) -> std::result::Result<
             tonic::Response<super::TransferLeadershipResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// RecoverController lets the controller continue with the answering server
         /// alone, after most of its voters were lost for good. For half a minute, all
         /// other servers must agree, and the lost ones must be silent. The answering
@@ -2709,7 +2724,9 @@ pub mod cluster_service_server {
         ) -> std::result::Result<
             tonic::Response<super::RecoverControllerResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// DecommissionServer starts moving all replicas off a server, so that it can
         /// be removed. GetServers reports the progress. The call is idempotent, and
         /// can cancel the decommissioning. Errors: NODE_NOT_FOUND, CHANGE_REFUSED.
@@ -2719,7 +2736,9 @@ pub mod cluster_service_server {
         ) -> std::result::Result<
             tonic::Response<super::DecommissionServerResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// ReadmitServer lets a server join again that was decommissioned or declared
         /// lost. In a cluster with certificates, JoinCluster fails for its name with
         /// PERMISSION_DENIED until then. Errors: NODE_NOT_FOUND.
@@ -2729,7 +2748,9 @@ pub mod cluster_service_server {
         ) -> std::result::Result<
             tonic::Response<super::ReadmitServerResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// MaintainServer starts or ends the maintenance of a server. In maintenance, a
         /// server neither leads nor gets more replicas, and its replicas are not
         /// replaced while it is down. The call is idempotent. Errors: NODE_NOT_FOUND,
@@ -2740,7 +2761,9 @@ pub mod cluster_service_server {
         ) -> std::result::Result<
             tonic::Response<super::MaintainServerResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// CreateTopic creates a topic. Errors: INVALID_TOPIC_NAME, INVALID_REQUEST,
         /// TOPIC_EXISTS, QUOTA.
         async fn create_topic(
@@ -2749,7 +2772,9 @@ pub mod cluster_service_server {
         ) -> std::result::Result<
             tonic::Response<super::CreateTopicResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// ListTopics returns the topics by name, in pages.
         async fn list_topics(
             &self,
@@ -2757,7 +2782,9 @@ pub mod cluster_service_server {
         ) -> std::result::Result<
             tonic::Response<super::ListTopicsResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// DescribeTopic returns the settings, partitions and leaders of a topic. It
         /// asks the leaders of the partitions for offsets and sizes, unless forwarding
         /// is disabled for the call; then it returns those of the answering server.
@@ -2769,7 +2796,9 @@ pub mod cluster_service_server {
         ) -> std::result::Result<
             tonic::Response<super::DescribeTopicResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// AlterTopic changes settings and the number of replicas, and adds partitions.
         /// It does not wait until replicas are added or removed. Errors:
         /// INVALID_TOPIC_NAME, INVALID_REQUEST, TOPIC_NOT_FOUND, QUOTA.
@@ -2779,7 +2808,9 @@ pub mod cluster_service_server {
         ) -> std::result::Result<
             tonic::Response<super::AlterTopicResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// DeleteTopic deletes a topic and every record in it; this cannot be undone.
         /// Errors: INVALID_TOPIC_NAME, TOPIC_NOT_FOUND.
         async fn delete_topic(
@@ -2788,7 +2819,9 @@ pub mod cluster_service_server {
         ) -> std::result::Result<
             tonic::Response<super::DeleteTopicResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// TrimTopic deletes the records of a partition before an offset; this cannot
         /// be undone. Errors: TOPIC_NOT_FOUND, PARTITION_NOT_FOUND, DATA_LOSS,
         /// OFFSET_BEYOND_TAIL if the offset is above the high watermark. Trimming
@@ -2799,7 +2832,9 @@ pub mod cluster_service_server {
         ) -> std::result::Result<
             tonic::Response<super::TrimTopicResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// CreateUser creates a user with a password, for Kafka clients that have no
         /// certificate. Errors: INVALID_REQUEST, USER_EXISTS, QUOTA, and CHANGE_REFUSED
         /// if the server does not use TLS.
@@ -2809,7 +2844,9 @@ pub mod cluster_service_server {
         ) -> std::result::Result<
             tonic::Response<super::CreateUserResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// ListUsers returns the users by name. Errors: CHANGE_REFUSED if the server
         /// does not use TLS.
         async fn list_users(
@@ -2818,7 +2855,9 @@ pub mod cluster_service_server {
         ) -> std::result::Result<
             tonic::Response<super::ListUsersResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// DeleteUser deletes a user. Open connections of the user continue until they
         /// have to authenticate again. Errors: USER_NOT_FOUND, and CHANGE_REFUSED if the
         /// server does not use TLS.
@@ -2828,7 +2867,9 @@ pub mod cluster_service_server {
         ) -> std::result::Result<
             tonic::Response<super::DeleteUserResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// CheckAccess returns what the policy of the answering server allows a
         /// subject, and the rules that decide. A client can ask about itself; questions
         /// about others require permission to administer the cluster. Errors:
@@ -2839,7 +2880,9 @@ pub mod cluster_service_server {
         ) -> std::result::Result<
             tonic::Response<super::CheckAccessResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
     }
     /// ClusterService manages the servers, topics and users of the cluster.
     ///
@@ -2980,7 +3023,7 @@ pub mod cluster_service_server {
                     > tonic::server::ServerStreamingService<super::WatchServersRequest>
                     for WatchServersSvc<T> {
                         type Response = super::WatchServersResponse;
-                        type ResponseStream = T::WatchServersStream;
+                        type ResponseStream = BoxStream<super::WatchServersResponse>;
                         type Future = BoxFuture<
                             tonic::Response<Self::ResponseStream>,
                             tonic::Status,
@@ -4537,7 +4580,9 @@ pub mod group_service_server {
         ) -> std::result::Result<
             tonic::Response<super::HeartbeatResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// LeaveGroup removes a member from its group and releases its partitions
         /// immediately, unless keep_assignment is set. Errors: UNKNOWN_MEMBER.
         async fn leave_group(
@@ -4546,7 +4591,9 @@ pub mod group_service_server {
         ) -> std::result::Result<
             tonic::Response<super::LeaveGroupResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// CommitOffsets stores offsets. A member can commit offsets of the partitions
         /// that it owns. A tool, which is not a member, can only commit while the
         /// group has no members (GROUP_NOT_EMPTY). Errors: UNKNOWN_MEMBER, QUOTA.
@@ -4556,7 +4603,9 @@ pub mod group_service_server {
         ) -> std::result::Result<
             tonic::Response<super::CommitOffsetsResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// FetchOffsets returns committed offsets. For an unknown group it returns
         /// none.
         async fn fetch_offsets(
@@ -4565,7 +4614,9 @@ pub mod group_service_server {
         ) -> std::result::Result<
             tonic::Response<super::FetchOffsetsResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// ListGroups returns the groups that the caller may describe, sorted by name.
         async fn list_groups(
             &self,
@@ -4573,7 +4624,9 @@ pub mod group_service_server {
         ) -> std::result::Result<
             tonic::Response<super::ListGroupsResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// DescribeGroup returns the members of a group, its offsets and its lag.
         async fn describe_group(
             &self,
@@ -4581,7 +4634,9 @@ pub mod group_service_server {
         ) -> std::result::Result<
             tonic::Response<super::DescribeGroupResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// DeleteOffsets deletes the offsets of topics that no member reads.
         /// Errors: GROUP_NOT_EMPTY.
         async fn delete_offsets(
@@ -4590,7 +4645,9 @@ pub mod group_service_server {
         ) -> std::result::Result<
             tonic::Response<super::DeleteOffsetsResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// DeleteGroup deletes a group without members, and its offsets. Errors:
         /// GROUP_NOT_EMPTY.
         async fn delete_group(
@@ -4599,7 +4656,9 @@ pub mod group_service_server {
         ) -> std::result::Result<
             tonic::Response<super::DeleteGroupResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
     }
     /// GroupService assigns partitions to the members of consumer groups, and stores
     /// the committed offsets of the groups.
@@ -5493,27 +5552,33 @@ pub mod debug_service_server {
         ) -> std::result::Result<
             tonic::Response<super::SetLogFilterResponse>,
             tonic::Status,
-        >;
-        /// Server streaming response type for the Collect method.
-        type CollectStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::CollectResponse, tonic::Status>,
-            >
-            + std::marker::Send
-            + 'static;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// Collect returns diagnostic data of the server as files: settings (paths of
         /// keys, but not keys), health checks, metrics, recent log lines, and the
         /// state of all replicas and segments. It contains no records.
         async fn collect(
             &self,
             request: tonic::Request<super::CollectRequest>,
-        ) -> std::result::Result<tonic::Response<Self::CollectStream>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<BoxStream<super::CollectResponse>>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// Profile takes a CPU profile of the server. Only one profile can be taken at
         /// a time. Errors: INVALID_REQUEST, OVERLOADED, UNIMPLEMENTED if the server was
         /// built without CPU profiles.
         async fn profile(
             &self,
             request: tonic::Request<super::ProfileRequest>,
-        ) -> std::result::Result<tonic::Response<super::ProfileResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ProfileResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// GetTrace returns the stages of the commits of traced batches, with their
         /// durations on this server. ProduceRequest.traceparent sets the trace of a
         /// batch. The server keeps the last 1000 stages.
@@ -5523,7 +5588,9 @@ pub mod debug_service_server {
         ) -> std::result::Result<
             tonic::Response<super::GetTraceResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// GetHistory returns the activity of the server in the last hour, or since
         /// its start. It requires permission to describe the cluster, as the metrics
         /// do.
@@ -5533,7 +5600,9 @@ pub mod debug_service_server {
         ) -> std::result::Result<
             tonic::Response<super::GetHistoryResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
     }
     /// DebugService inspects the server that is called, without forwarding. It
     /// requires permission to administer the cluster, except for GetHistory. Errors:
@@ -5667,7 +5736,7 @@ pub mod debug_service_server {
                     > tonic::server::ServerStreamingService<super::CollectRequest>
                     for CollectSvc<T> {
                         type Response = super::CollectResponse;
-                        type ResponseStream = T::CollectStream;
+                        type ResponseStream = BoxStream<super::CollectResponse>;
                         type Future = BoxFuture<
                             tonic::Response<Self::ResponseStream>,
                             tonic::Status,

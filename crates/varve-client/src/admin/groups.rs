@@ -7,7 +7,6 @@ use varve_api::v1;
 use varve_types::{Offset, TopicName};
 
 use super::Admin;
-use crate::client::group_service;
 use crate::{ClientError, TopicPartition};
 
 /// The state of a consumer group.
@@ -195,7 +194,8 @@ impl Admin<'_> {
             partitions: partitions.to_vec(),
             ..v1::TopicPartitions::default()
         };
-        self.client.unstable().delete_group_offsets(group, vec![partitions]).await
+        let request = v1::DeleteOffsetsRequest { group: group.to_owned(), partitions: vec![partitions] };
+        self.client.call(request).await.map(drop)
     }
 
     /// Deletes a consumer group that has no members, with its offsets.
@@ -205,10 +205,7 @@ impl Admin<'_> {
     /// see [`ClientError::may_have_happened`].
     pub async fn delete_group(self, group: &str) -> Result<(), ClientError> {
         let request = v1::DeleteGroupRequest { group: group.to_owned() };
-        let call = self.client.call_any(false, request, |channel, request| async move {
-            group_service(channel).delete_group(request).await
-        });
-        call.await.map(drop)
+        self.client.call(request).await.map(drop)
     }
 }
 

@@ -7,7 +7,6 @@ use varve_types::{NodeId, TopicName};
 
 use super::Admin;
 use crate::ClientError;
-use crate::client::cluster_service;
 
 /// A member of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -118,7 +117,8 @@ impl Admin<'_> {
     /// `NODE_NOT_FOUND`, `CHANGE_REFUSED` if the remaining servers cannot hold the replicas, or as for any
     /// call.
     pub async fn decommission(self, server: NodeId, cancel: bool) -> Result<Server, ClientError> {
-        Ok(Server::from_proto(self.client.unstable().decommission(server, cancel).await?))
+        let request = v1::DecommissionServerRequest { id: server.get(), cancel };
+        Ok(Server::from_proto(self.client.call(request).await?.server.unwrap_or_default()))
     }
 
     /// Lets a server join again that was decommissioned or declared lost. A cluster with certificates rejects its name
@@ -128,10 +128,7 @@ impl Admin<'_> {
     /// `NODE_NOT_FOUND` if the server was not removed or is already readmitted, or as for any call.
     pub async fn readmit(self, name: &str) -> Result<(), ClientError> {
         let request = v1::ReadmitServerRequest { name: name.to_owned() };
-        let call = self.client.call_any(false, request, |channel, request| async move {
-            cluster_service(channel).readmit_server(request).await
-        });
-        call.await?;
+        self.client.call(request).await?;
         Ok(())
     }
 
@@ -143,10 +140,7 @@ impl Admin<'_> {
     pub async fn maintain(self, server: NodeId, time: Duration) -> Result<(), ClientError> {
         let duration_ms = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         let request = v1::MaintainServerRequest { id: server.get(), duration_ms };
-        let call = self.client.call_any(true, request, |channel, request| async move {
-            cluster_service(channel).maintain_server(request).await
-        });
-        call.await?;
+        self.client.call(request).await?;
         Ok(())
     }
 
@@ -158,10 +152,7 @@ impl Admin<'_> {
     /// `CLUSTER_EXISTS`, or as for any call. If the answer was lost, the cluster may exist: see
     /// [`ClientError::may_have_happened`].
     pub async fn init_cluster(self) -> Result<String, ClientError> {
-        let call = self.client.call_any(false, v1::InitClusterRequest {}, |channel, request| async move {
-            cluster_service(channel).init_cluster(request).await
-        });
-        Ok(call.await?.cluster_id)
+        Ok(self.client.call(v1::InitClusterRequest {}).await?.cluster_id)
     }
 
     /// Transfers the leadership of a partition to the replica on `to`, which also becomes the preferred leader, or to any
@@ -231,9 +222,7 @@ impl Admin<'_> {
         is_idempotent: bool,
         request: v1::TransferLeadershipRequest,
     ) -> Result<NodeId, ClientError> {
-        let call = self.client.call_any(is_idempotent, request, |channel, request| async move {
-            cluster_service(channel).transfer_leadership(request).await
-        });
-        Ok(NodeId::new(call.await?.leader))
+        let attempts = self.client.attempts(self.client.deadline());
+        Ok(NodeId::new(self.client.call_with(attempts, is_idempotent, request).await?.leader))
     }
 }

@@ -6,7 +6,7 @@ use varve_types::{NodeId, Offset, Reason, Timestamp, TopicId, TopicName};
 
 use super::{Admin, TopicOptions, TopicSettings};
 use crate::ClientError;
-use crate::client::{Replica, Target, cluster_service};
+use crate::client::{Replica, Target};
 
 /// A topic in the list of topics.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -154,10 +154,7 @@ impl Admin<'_> {
         let topic = TopicName::new(topic)?;
         self.client.mark_topic_stale(&topic);
         let request = v1::DeleteTopicRequest { name: topic.to_string() };
-        let call = self.client.call_any(false, request, |channel, request| async move {
-            cluster_service(channel).delete_topic(request).await
-        });
-        call.await?;
+        self.client.call(request).await?;
         Ok(())
     }
 
@@ -176,10 +173,7 @@ impl Admin<'_> {
         let request = v1::TrimTopicRequest { topic: topic.to_string(), partition, before_offset };
         let target = Target { topic: &topic, partition, replica: Replica::Leader };
         let attempts = self.client.attempts(self.client.deadline());
-        let call =
-            self.client.call_partition(target, true, attempts, request, |channel, request| async move {
-                cluster_service(channel).trim_topic(request).await
-            });
+        let call = self.client.call_partition(target, true, attempts, request);
         Ok(call.await?.log_start_offset)
     }
 }

@@ -6,7 +6,6 @@ use varve_types::Timestamp;
 
 use super::Admin;
 use crate::ClientError;
-use crate::client::cluster_service;
 
 /// A user with a password.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -36,10 +35,8 @@ impl Admin<'_> {
         let name = name.to_owned();
         let password = password.to_owned();
         let request = v1::CreateUserRequest { name, password, replace };
-        let call = self.client.call_any(replace, request, |channel, request| async move {
-            cluster_service(channel).create_user(request).await
-        });
-        call.await.map(drop)
+        let attempts = self.client.attempts(self.client.deadline());
+        self.client.call_with(attempts, replace, request).await.map(drop)
     }
 
     /// The users with passwords, sorted by name.
@@ -47,7 +44,8 @@ impl Admin<'_> {
     /// # Errors
     /// `CHANGE_REFUSED` if the server does not use TLS, or as for any call.
     pub async fn list_users(self) -> Result<Vec<User>, ClientError> {
-        Ok(self.client.unstable().list_users().await?.into_iter().map(User::from_proto).collect())
+        let users = self.client.call(v1::ListUsersRequest {}).await?.users;
+        Ok(users.into_iter().map(User::from_proto).collect())
     }
 
     /// Deletes a user, and closes its connections.
@@ -57,9 +55,6 @@ impl Admin<'_> {
     /// [`ClientError::may_have_happened`].
     pub async fn delete_user(self, name: &str) -> Result<(), ClientError> {
         let request = v1::DeleteUserRequest { name: name.to_owned() };
-        let call = self.client.call_any(false, request, |channel, request| async move {
-            cluster_service(channel).delete_user(request).await
-        });
-        call.await.map(drop)
+        self.client.call(request).await.map(drop)
     }
 }

@@ -12,7 +12,6 @@ use varve_types::{ApiError, Reason, TopicId, TopicName};
 
 use super::{GroupBuilder, TopicPartition};
 use crate::ClientError;
-use crate::client::group_service;
 
 /// The pause after a heartbeat has failed with all its retries.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
@@ -158,10 +157,7 @@ fn is_permanent(reason: Reason) -> bool {
 async fn leave(options: &GroupBuilder, member_id: String) -> Result<(), ClientError> {
     let keep_assignment = options.instance_id.is_some();
     let request = v1::LeaveGroupRequest { group: options.group.clone(), member_id, keep_assignment };
-    let call = options.client.call_any(true, request, |channel, request| async move {
-        group_service(channel).leave_group(request).await
-    });
-    match call.await {
+    match options.client.call(request).await {
         Ok(_) => Ok(()),
         // It has left already: the answer to an earlier attempt was lost.
         Err(error) if error.reason() == Some(Reason::UnknownMember) => Ok(()),
@@ -206,10 +202,7 @@ async fn send(
     // If a server does not answer, there must be time to ask another one within the session.
     let attempts = client.attempts(client.deadline()).with_attempt_timeout(options.session_timeout / 4);
     let attempts = attempts.with_server_wait(max_wait(options));
-    let call = |channel, request: v1::HeartbeatRequest| async move {
-        group_service(channel).heartbeat(request).await
-    };
-    client.call_any_with(attempts, true, request, call).await
+    client.call_with(attempts, true, request).await
 }
 
 fn partitions(response: &v1::HeartbeatResponse) -> Result<Partitions, ClientError> {

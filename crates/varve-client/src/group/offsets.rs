@@ -12,7 +12,6 @@ use varve_types::{ApiError, Offset, Reason, TOPIC_NAME_BYTES_MAX, TopicId, Topic
 use super::membership::{MemberIdentity, partitions_to_proto};
 use super::{GroupBuilder, TopicPartition};
 use crate::ClientError;
-use crate::client::group_service;
 
 /// The number of offsets that fit into one request if the metadata of each has at most this size.
 pub(crate) fn offsets_per_request(metadata_bytes: usize) -> usize {
@@ -176,10 +175,7 @@ impl OffsetTracker {
             sequence,
             offsets: offsets.collect(),
         };
-        let call = self.options.client.call_any(true, request, |channel, request| async move {
-            group_service(channel).commit_offsets(request).await
-        });
-        let refused = call.await?.refused;
+        let refused = self.options.client.call(request).await?.refused;
         let mut partitions = self.partitions();
         for (partition, offset, topic_id) in changed {
             let is_refused = refused.iter().any(|refused| {
@@ -202,9 +198,7 @@ impl OffsetTracker {
     ) -> Result<BTreeMap<TopicPartition, Offset>, ClientError> {
         let partitions = partitions_to_proto(partitions);
         let request = v1::FetchOffsetsRequest { group: self.options.group.clone(), partitions };
-        let call = self.options.client.call_any(true, request, |channel, request| async move {
-            group_service(channel).fetch_offsets(request).await
-        });
+        let call = self.options.client.call(request);
         let mut offsets = BTreeMap::new();
         for v1::GroupOffset { topic, partition, offset, .. } in call.await?.offsets {
             let partition = TopicPartition { topic: TopicName::new(&topic)?, partition };

@@ -6,14 +6,15 @@ use std::time::Duration;
 use tokio::task::AbortHandle;
 use tokio::time::{sleep, timeout};
 use tonic::Streaming;
+use varve_api::limits::MESSAGE_BYTES_MAX;
 use varve_api::limits::WATCH_HEARTBEAT_MS;
 use varve_api::v1;
+use varve_api::v1::cluster_service_client::ClusterServiceClient;
 use varve_env::telemetry::Spans;
 use varve_types::{ApiError, Reason};
 
 use super::{ListSource, Resolver};
 use crate::call_channel::CallChannel;
-use crate::client::cluster_service;
 use crate::error::is_server_specific;
 use crate::retry::Backoff;
 
@@ -103,7 +104,8 @@ impl Resolver {
         let (channel, _) = self.begin_call(addr)?;
         // The client follows a seed to its new cluster.
         let cluster_id = self.cluster_id().filter(|_| !self.is_seed(addr));
-        let mut service = cluster_service(CallChannel::new(channel, cluster_id, Spans::off(), &self.options));
+        let channel = CallChannel::new(channel, cluster_id, Spans::off(), &self.options);
+        let mut service = ClusterServiceClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
         let opened = timeout(self.options.attempt_timeout, service.watch_servers(v1::WatchServersRequest {}));
         match opened.await {
             Ok(Ok(response)) => Ok(response.into_inner()),

@@ -7,17 +7,15 @@ use http_body_util::{BodyExt, Limited};
 use tonic::body::Body;
 use tonic::{Response, Status};
 use tower::ServiceExt;
+use varve_api::limits::MESSAGE_BYTES_MAX;
 use varve_api::status::to_status;
-use varve_api::v1;
 use varve_api::v1::debug_service_client::DebugServiceClient;
+use varve_api::{Rpc, v1};
 use varve_types::{ApiError, Reason};
 
 use super::Requests;
 use crate::ClientError;
 use crate::call_channel::CallChannel;
-use crate::client::debug_service;
-
-type DebugClient = DebugServiceClient<CallChannel>;
 
 /// Time limit of a call to the debug service. A CPU profile takes its duration in addition.
 const DEBUG_TIMEOUT: Duration = Duration::from_secs(30);
@@ -42,19 +40,15 @@ impl Requests<'_> {
     /// `PERMISSION_DENIED`, `UNIMPLEMENTED` if the server collects no metrics, or as for any call. The call is not
     /// retried.
     pub async fn metrics(self, addr: &str) -> Result<String, ClientError> {
-        let addr = self.client.resolver().connected_addr(addr);
-        Ok(self.client.attempt(&addr, self.client.attempt_timeout(), read_metrics).await?.0)
+        self.attempt(addr, self.client.attempt_timeout(), read_metrics).await
     }
 
-    /// Returns the activity of the server at `addr` (HOST:PORT) in the last hour, with the lag of a consumer group
-    /// unless `group` is empty.
+    /// Sends a request to the server at `addr` (HOST:PORT), such as one of `DebugService`.
     ///
     /// # Errors
-    /// `PERMISSION_DENIED`, or as for any call. The call is not retried.
-    pub async fn history(self, addr: &str, group: &str) -> Result<v1::GetHistoryResponse, ClientError> {
-        let request = v1::GetHistoryRequest { group: group.to_owned() };
-        let call = |mut debug: DebugClient| async move { debug.get_history(request).await };
-        self.debug_call(addr, self.client.attempt_timeout(), call).await
+    /// Those that the proto lists for the RPC, or as for any call. The call is not retried.
+    pub async fn call_server<R: Rpc>(self, addr: &str, request: R) -> Result<R::Response, ClientError> {
+        self.attempt(addr, self.client.attempt_timeout(), |channel| channel.send(request)).await
     }
 
     /// Changes the log filter of the server at `addr` (HOST:PORT) until it restarts. An empty filter changes
@@ -69,8 +63,7 @@ impl Requests<'_> {
         filter: &str,
     ) -> Result<v1::SetLogFilterResponse, ClientError> {
         let request = v1::SetLogFilterRequest { filter: filter.to_owned() };
-        let call = |mut debug: DebugClient| async move { debug.set_log_filter(request).await };
-        self.debug_call(addr, DEBUG_TIMEOUT, call).await
+        self.attempt(addr, DEBUG_TIMEOUT, |channel| channel.send(request)).await
     }
 
     /// Collects diagnostic files from the server at `addr` (HOST:PORT).
@@ -78,7 +71,8 @@ impl Requests<'_> {
     /// # Errors
     /// `PERMISSION_DENIED`, or as for any call. The call is not retried.
     pub async fn collect(self, addr: &str) -> Result<Vec<CollectedFile>, ClientError> {
-        let collect = |mut debug: DebugClient| async move {
+        let collect = |channel: CallChannel| async move {
+            let mut debug = DebugServiceClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
             let mut parts = debug.collect(v1::CollectRequest {}).await?.into_inner();
             let mut files = Vec::<CollectedFile>::new();
             let mut bytes = 0;
@@ -94,7 +88,7 @@ impl Requests<'_> {
             }
             Ok(Response::new(files))
         };
-        self.debug_call(addr, DEBUG_TIMEOUT, collect).await
+        self.attempt(addr, DEBUG_TIMEOUT, collect).await
     }
 
     /// Takes a CPU profile of the server at `addr` (HOST:PORT), as folded stacks.
@@ -105,28 +99,15 @@ impl Requests<'_> {
     pub async fn profile(self, addr: &str, seconds: u32, frequency: u32) -> Result<String, ClientError> {
         let timeout = DEBUG_TIMEOUT + Duration::from_secs(seconds.into());
         let request = v1::ProfileRequest { seconds, frequency };
-        let call = |mut debug: DebugClient| async move { debug.profile(request).await };
-        Ok(self.debug_call(addr, timeout, call).await?.folded)
+        Ok(self.attempt(addr, timeout, |channel| channel.send(request)).await?.folded)
     }
 
-    /// Returns the stages of a trace on the server at `addr` (HOST:PORT), with their durations. `trace_id` has 32
-    /// hexadecimal digits, and comes from the `traceparent` of the produced batches.
-    ///
-    /// # Errors
-    /// `INVALID_REQUEST`, `PERMISSION_DENIED`, or as for any call. The call is not retried.
-    pub async fn trace(self, addr: &str, trace_id: &str) -> Result<Vec<v1::TraceStage>, ClientError> {
-        let request = v1::GetTraceRequest { trace_id: trace_id.to_owned() };
-        let call = |mut debug: DebugClient| async move { debug.get_trace(request).await };
-        Ok(self.debug_call(addr, self.client.attempt_timeout(), call).await?.stages)
-    }
-
-    async fn debug_call<T, F, Fut>(self, addr: &str, timeout: Duration, call: F) -> Result<T, ClientError>
+    async fn attempt<T, F, Fut>(self, addr: &str, timeout: Duration, call: F) -> Result<T, ClientError>
     where
-        F: FnOnce(DebugClient) -> Fut,
+        F: FnOnce(CallChannel) -> Fut,
         Fut: Future<Output = Result<Response<T>, Status>>,
     {
         let addr = self.client.resolver().connected_addr(addr);
-        let call = |channel| call(debug_service(channel));
         Ok(self.client.attempt(&addr, timeout, call).await?.0)
     }
 }

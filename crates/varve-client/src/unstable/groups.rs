@@ -4,7 +4,6 @@ use varve_api::v1;
 
 use super::Requests;
 use crate::ClientError;
-use crate::client::group_service;
 use crate::group::{offsets_per_request, refused_offset_error};
 
 impl Requests<'_> {
@@ -13,10 +12,7 @@ impl Requests<'_> {
     /// # Errors
     /// As for any call.
     pub async fn list_groups(self) -> Result<Vec<v1::GroupSummary>, ClientError> {
-        let call = self.client.call_any(true, v1::ListGroupsRequest {}, |channel, request| async move {
-            group_service(channel).list_groups(request).await
-        });
-        Ok(call.await?.groups)
+        Ok(self.client.call(v1::ListGroupsRequest {}).await?.groups)
     }
 
     /// The members of a consumer group, its committed offsets, and how far it is behind.
@@ -25,11 +21,7 @@ impl Requests<'_> {
     /// `GROUP_NOT_FOUND`, or as for any call.
     pub async fn describe_group(self, group: &str) -> Result<v1::DescribeGroupResponse, ClientError> {
         let request = v1::DescribeGroupRequest { group: group.to_owned() };
-        self.client
-            .call_any(true, request, |channel, request| async move {
-                group_service(channel).describe_group(request).await
-            })
-            .await
+        self.client.call(request).await
     }
 
     /// Sets the offsets of a consumer group that has no members. A missing group is created.
@@ -49,29 +41,10 @@ impl Requests<'_> {
                 offsets: offsets.to_vec(),
                 ..v1::CommitOffsetsRequest::default()
             };
-            let call = self.client.call_any(true, request, |channel, request| async move {
-                group_service(channel).commit_offsets(request).await
-            });
-            if let Some(refused) = call.await?.refused.into_iter().next() {
+            if let Some(refused) = self.client.call(request).await?.refused.into_iter().next() {
                 return Err(refused_offset_error(refused));
             }
         }
         Ok(())
-    }
-
-    /// Deletes offsets of topics that no member of the group reads.
-    ///
-    /// # Errors
-    /// `GROUP_NOT_FOUND`, `GROUP_NOT_EMPTY`, or as for any call.
-    pub async fn delete_group_offsets(
-        self,
-        group: &str,
-        partitions: Vec<v1::TopicPartitions>,
-    ) -> Result<(), ClientError> {
-        let request = v1::DeleteOffsetsRequest { group: group.to_owned(), partitions };
-        let call = self.client.call_any(true, request, |channel, request| async move {
-            group_service(channel).delete_offsets(request).await
-        });
-        call.await.map(drop)
     }
 }

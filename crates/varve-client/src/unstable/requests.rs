@@ -1,20 +1,28 @@
-//! Calls for topics, users and servers, and single produce and consume requests. Each method makes one call, with
-//! retries as `docs/errors.md` allows.
+//! [`Requests::call`], which sends any request, and the calls that do more than that or are frequent.
 
 use std::time::Duration;
 
 use varve_api::limits::CONSUME_WAIT_MS_MAX;
-use varve_api::v1;
-use varve_types::{NodeId, TopicName, partition_of_key};
+use varve_api::{Rpc, v1};
+use varve_types::{TopicName, partition_of_key};
 
 use super::Requests;
 use crate::ClientError;
-use crate::client::{Replica, Target, cluster_service, log_service};
+use crate::client::{Replica, Target};
 
 /// Limit of pages that [`Requests::list_topics`] requests.
 const TOPIC_PAGES_MAX: usize = 1000;
 
 impl Requests<'_> {
+    /// Sends a request to any server, and retries as `docs/errors.md` allows. If the answer is lost, the request is
+    /// only sent again if its RPC is idempotent ([`Rpc::IS_IDEMPOTENT`]).
+    ///
+    /// # Errors
+    /// Those that the proto lists for the RPC, or as for any call.
+    pub async fn call<R: Rpc>(self, request: R) -> Result<R::Response, ClientError> {
+        self.client.call(request).await
+    }
+
     /// Creates a topic.
     ///
     /// # Errors
@@ -23,10 +31,7 @@ impl Requests<'_> {
     pub async fn create_topic(self, request: v1::CreateTopicRequest) -> Result<v1::Topic, ClientError> {
         let topic = TopicName::new(&request.name)?;
         self.client.mark_topic_stale(&topic);
-        let call = self.client.call_any(false, request, |channel, request| async move {
-            cluster_service(channel).create_topic(request).await
-        });
-        Ok(call.await?.topic.unwrap_or_default())
+        Ok(self.client.call(request).await?.topic.unwrap_or_default())
     }
 
     /// Lists the topics, sorted by name.
@@ -37,10 +42,7 @@ impl Requests<'_> {
         let mut topics = Vec::new();
         let mut request = v1::ListTopicsRequest::default();
         for _ in 0..TOPIC_PAGES_MAX {
-            let call = self.client.call_any(true, request.clone(), |channel, request| async move {
-                cluster_service(channel).list_topics(request).await
-            });
-            let page = call.await?;
+            let page = self.client.call(request.clone()).await?;
             topics.extend(page.topics);
             if page.next_page_token.is_empty() {
                 break;
@@ -57,10 +59,7 @@ impl Requests<'_> {
     pub async fn describe_topic(self, topic: &str) -> Result<v1::Topic, ClientError> {
         let name = TopicName::new(topic)?.to_string();
         let request = v1::DescribeTopicRequest { name, create_missing: false };
-        let call = self.client.call_any(true, request, |channel, request| async move {
-            cluster_service(channel).describe_topic(request).await
-        });
-        Ok(call.await?.topic.unwrap_or_default())
+        Ok(self.client.call(request).await?.topic.unwrap_or_default())
     }
 
     /// Changes the settings or the number of replicas of a topic, or adds partitions. Does not wait until replicas are
@@ -70,23 +69,9 @@ impl Requests<'_> {
     /// `TOPIC_NOT_FOUND`, `INVALID_REQUEST`, or as for any call.
     pub async fn alter_topic(self, request: v1::AlterTopicRequest) -> Result<v1::Topic, ClientError> {
         let topic = TopicName::new(&request.name)?;
-        let call = self.client.call_any(true, request, |channel, request| async move {
-            cluster_service(channel).alter_topic(request).await
-        });
-        let altered = call.await?;
+        let altered = self.client.call(request).await?;
         self.client.mark_topic_stale(&topic);
         Ok(altered.topic.unwrap_or_default())
-    }
-
-    /// The users with passwords, sorted by name.
-    ///
-    /// # Errors
-    /// `CHANGE_REFUSED` if the server does not use TLS, or as for any call.
-    pub async fn list_users(self) -> Result<Vec<v1::User>, ClientError> {
-        let call = self.client.call_any(true, v1::ListUsersRequest {}, |channel, request| async move {
-            cluster_service(channel).list_users(request).await
-        });
-        Ok(call.await?.users)
     }
 
     /// Returns what the policy allows a subject to do with an object: a topic, `group:NAME`, or `*` for the cluster.
@@ -100,11 +85,7 @@ impl Requests<'_> {
         object: &str,
     ) -> Result<v1::CheckAccessResponse, ClientError> {
         let request = v1::CheckAccessRequest { subject: subject.to_owned(), object: object.to_owned() };
-        self.client
-            .call_any(true, request, |channel, request| async move {
-                cluster_service(channel).check_access(request).await
-            })
-            .await
+        self.client.call(request).await
     }
 
     /// Returns the log start offset and the high watermark of a partition.
@@ -118,14 +99,6 @@ impl Requests<'_> {
         consistency: v1::ReadConsistency,
     ) -> Result<v1::GetTailResponse, ClientError> {
         self.client.get_tail_until(topic, partition, consistency, self.client.deadline()).await
-    }
-
-    /// Allocates an id for an idempotent producer. [`crate::Client::producer`] does this itself.
-    ///
-    /// # Errors
-    /// As for any call.
-    pub async fn init_producer(self, name: &str) -> Result<v1::InitProducerResponse, ClientError> {
-        self.client.init_producer_until(name, self.client.deadline()).await
     }
 
     /// Appends one batch, as given in the request: for tools. [`crate::Client::producer`]
@@ -143,11 +116,7 @@ impl Requests<'_> {
         let request = v1::ProduceRequest { partition, ..request };
         let target = Target { topic: &topic, partition: partition.unwrap_or(0), replica: Replica::Leader };
         let attempts = self.client.attempts(self.client.deadline());
-        self.client
-            .call_partition(target, idempotent, attempts, request, |channel, request| async move {
-                log_service(channel).produce(request).await
-            })
-            .await
+        self.client.call_partition(target, idempotent, attempts, request).await
     }
 
     /// Returns the partition of a request. If it names none, chooses one as the server would, so that the
@@ -175,11 +144,7 @@ impl Requests<'_> {
         let attempts = self.client.attempts(self.client.deadline()).with_server_wait(wait).read_only();
         let replica = self.client.replica_for(request.consistency);
         let target = Target { topic: &topic, partition: request.partition, replica };
-        self.client
-            .call_partition(target, true, attempts, request, |channel, request| async move {
-                log_service(channel).consume(request).await
-            })
-            .await
+        self.client.call_partition(target, true, attempts, request).await
     }
 
     /// Returns the current members of the cluster.
@@ -195,24 +160,6 @@ impl Requests<'_> {
     /// # Errors
     /// `NOT_INITIALIZED` if the server does not belong to a cluster yet; otherwise as for any call.
     pub async fn cluster_health(self) -> Result<v1::GetClusterHealthResponse, ClientError> {
-        self.client
-            .call_any(true, v1::GetClusterHealthRequest {}, |channel, request| async move {
-                cluster_service(channel).get_cluster_health(request).await
-            })
-            .await
-    }
-
-    /// Starts moving all replicas off a server, so that it can be removed; `cancel` stops this. The cluster
-    /// continues in the background, and [`Requests::servers`] reports the progress. Idempotent.
-    ///
-    /// # Errors
-    /// `NODE_NOT_FOUND`, `CHANGE_REFUSED` if the remaining servers cannot hold the replicas, or as for any
-    /// call.
-    pub async fn decommission(self, server: NodeId, cancel: bool) -> Result<v1::Server, ClientError> {
-        let request = v1::DecommissionServerRequest { id: server.get(), cancel };
-        let call = self.client.call_any(true, request, |channel, request| async move {
-            cluster_service(channel).decommission_server(request).await
-        });
-        Ok(call.await?.server.unwrap_or_default())
+        self.client.call(v1::GetClusterHealthRequest {}).await
     }
 }

@@ -1,6 +1,6 @@
 //! Calls that administer the cluster.
 
-use varve_api::v1::ServerState;
+use varve_api::v1::{self, ServerState};
 use varve_client::types::NodeId;
 use varve_types::Reason;
 
@@ -58,9 +58,13 @@ async fn decommission_can_be_cancelled() {
     within(async {
         let cluster = FakeCluster::start(3, 1).await;
         let client = connect(&cluster).await;
-        let server = client.unstable().decommission(NodeId::new(1), false).await.expect("the server exists");
+        let decommission = async |cancel| {
+            let response = client.unstable().call(v1::DecommissionServerRequest { id: 1, cancel }).await;
+            response.expect("the server exists").server.unwrap_or_default()
+        };
+        let server = decommission(false).await;
         assert_eq!((server.id, server.state()), (1, ServerState::Draining));
-        let server = client.unstable().decommission(NodeId::new(1), true).await.expect("the server exists");
+        let server = decommission(true).await;
         assert_eq!(server.state(), ServerState::Active);
     })
     .await;

@@ -7,7 +7,7 @@ use crate::display::text::count;
 use futures::future::join_all;
 use maud::{Markup, html};
 use varve_api::time::duration_from_proto;
-use varve_api::v1::{ProduceRecord, ProduceRequest, Server, TraceStage};
+use varve_api::v1::{GetTraceRequest, ProduceRecord, ProduceRequest, Server, TraceStage};
 
 use super::{time, topic_name};
 use crate::activity::{Activity, Mean};
@@ -151,7 +151,11 @@ async fn trace(
     let alive = servers.iter().filter(|server| server.alive);
     let calls: Vec<_> = alive
         .map(|server| (server.name.clone(), server.rpc_addr.clone()))
-        .map(|(name, addr)| async move { (name, client.unstable().trace(&addr, trace_id).await) })
+        .map(|(name, addr)| async move {
+            let request = GetTraceRequest { trace_id: trace_id.to_owned() };
+            let response = client.unstable().call_server(&addr, request).await;
+            (name, response.map(|response| response.stages))
+        })
         .collect();
     let mut found = Vec::new();
     let mut problem = None;

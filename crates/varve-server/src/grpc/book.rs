@@ -5,10 +5,9 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures::future::MapOk;
-use futures::stream::{self, BoxStream};
-use futures::{StreamExt, TryFutureExt};
+use futures::{StreamExt, TryFutureExt, stream};
 use tonic::body::Body;
-use tonic::codegen::{Service, http};
+use tonic::codegen::{BoxStream, Service, http};
 use tonic::server::NamedService;
 use tonic::{Request, Response, Status, Streaming};
 use varve_api::log_v1;
@@ -21,7 +20,7 @@ use varve_broker::{Broker, ClientBudget, RequestContext};
 use varve_types::{ApiError, NodeId, Offset, Reason, TopicName};
 
 use super::admission::{MessagePermits, ResponseMemory, budget_of};
-use super::convert::context;
+use super::convert::{Answer, context};
 use super::produce::{produce_request, serve_stream};
 use crate::security::{ConnectInfo, DEFAULT_TOPIC};
 use crate::telemetry::RpcMetrics;
@@ -113,7 +112,7 @@ impl BookApi {
         offset: u64,
         budget: ClientBudget,
         memory: ResponseMemory,
-    ) -> Result<BoxStream<'static, Result<log_v1::ConsumeResponse, ApiError>>, ApiError> {
+    ) -> Result<stream::BoxStream<'static, Result<log_v1::ConsumeResponse, ApiError>>, ApiError> {
         let target = self.partition().await?;
         let request = FetchRequest::from_offset(Offset::new(offset), OutOfRange::Wait);
         let reader = self.broker.open_reader(ctx, &target, &request).await?;
@@ -162,23 +161,15 @@ impl BookApi {
 }
 
 #[tonic::async_trait]
+#[deny(clippy::missing_trait_methods)]
 impl Log for BookApi {
-    type ConsumeStreamStream = BoxStream<'static, Result<log_v1::ConsumeResponse, Status>>;
-    type ProduceStreamStream = BoxStream<'static, Result<log_v1::ProduceResponse, Status>>;
-
-    async fn produce(
-        &self,
-        request: Request<log_v1::ProduceRequest>,
-    ) -> Result<Response<log_v1::ProduceResponse>, Status> {
+    async fn produce(&self, request: Request<log_v1::ProduceRequest>) -> Answer<log_v1::ProduceResponse> {
         let ctx = context(&request)?;
         let offset = BookApi::produce(self, &ctx, request.into_inner()).await.map_err(to_status)?;
         Ok(Response::new(log_v1::ProduceResponse { offset }))
     }
 
-    async fn consume(
-        &self,
-        request: Request<log_v1::ConsumeRequest>,
-    ) -> Result<Response<log_v1::ConsumeResponse>, Status> {
+    async fn consume(&self, request: Request<log_v1::ConsumeRequest>) -> Answer<log_v1::ConsumeResponse> {
         let ctx = context(&request)?;
         let budget = budget_of(&self.broker.consume_budget, request.extensions());
         let record = BookApi::consume(self, &ctx, request.get_ref().offset, &budget).await;
@@ -188,7 +179,7 @@ impl Log for BookApi {
     async fn consume_stream(
         &self,
         request: Request<log_v1::ConsumeRequest>,
-    ) -> Result<Response<Self::ConsumeStreamStream>, Status> {
+    ) -> Answer<BoxStream<log_v1::ConsumeResponse>> {
         let ctx = context(&request)?;
         let budget = budget_of(&self.broker.consume_budget, request.extensions());
         let offset = request.get_ref().offset;
@@ -203,7 +194,7 @@ impl Log for BookApi {
     async fn produce_stream(
         &self,
         request: Request<Streaming<log_v1::ProduceRequest>>,
-    ) -> Result<Response<Self::ProduceStreamStream>, Status> {
+    ) -> Answer<BoxStream<log_v1::ProduceResponse>> {
         let ctx = context(&request)?;
         let permits = request.extensions().get::<MessagePermits>().cloned().unwrap_or_default();
         let expiry = request.extensions().get::<ConnectInfo>().map(|info| info.expiry).unwrap_or_default();
@@ -227,7 +218,7 @@ impl Log for BookApi {
     async fn get_servers(
         &self,
         request: Request<log_v1::GetServersRequest>,
-    ) -> Result<Response<log_v1::GetServersResponse>, Status> {
+    ) -> Answer<log_v1::GetServersResponse> {
         let ctx = context(&request)?;
         self.servers(&ctx).await.map(Response::new).map_err(to_status)
     }

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
-use tonic::{Request, Response, Status};
+use tonic::codegen::BoxStream;
+use tonic::{Request, Response};
 use varve_api::limits::{TOPICS_PAGE_MAX, WATCH_HEARTBEAT_MS};
 use varve_api::status::to_status;
 use varve_api::v1;
@@ -16,15 +17,14 @@ use varve_broker::error::invalid;
 use varve_broker::replicas::FollowerLag;
 use varve_broker::topics::{NewTopic, Topic, TopicChange};
 use varve_broker::{
-    Broker, ClusterHealth, NodeReport, PartitionDescription, Principal, RequestContext, Shutdown,
-    UnopenedReplica,
+    Broker, ClusterHealth, NodeReport, PartitionDescription, Principal, Shutdown, UnopenedReplica,
 };
 use varve_controller::{CleanupPolicy, FeatureLevel, SettingsChange, TopicSettings};
 use varve_storage::{SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN};
 use varve_tls::cert::CommonName;
 use varve_types::{ApiError, NodeId, Offset, RECORD_BYTES_SETTING_MAX, Reason, TopicName};
 
-use super::convert::{context, respond, server_to_proto, servers_response, to_proto_time};
+use super::convert::{Answer, context, handle, server_to_proto, servers_response, to_proto_time};
 use super::gate::recover_controller;
 
 /// Rules and subjects of the policy in one response.
@@ -36,255 +36,17 @@ pub(crate) struct ClusterApi {
     pub(super) recovery: ControllerRecovery,
 }
 
-impl ClusterApi {
-    async fn create_topic(
-        &self,
-        ctx: &RequestContext,
-        request: v1::CreateTopicRequest,
-    ) -> Result<v1::CreateTopicResponse, ApiError> {
-        ctx.authorize(Action::Create, &request.name).await?;
-        let new = NewTopic {
-            name: TopicName::new(&request.name)?,
-            partitions: Some(request.partitions).filter(|partitions| *partitions > 0),
-            replication_factor: Some(request.replication_factor).filter(|factor| *factor > 0),
-            settings: topic_settings(request.settings)?,
-        };
-        let topic = self.broker.topics.create(new).await?;
-        Ok(v1::CreateTopicResponse { topic: Some(describe(&topic, self.broker.describe(&topic))) })
-    }
-
-    async fn list_topics(
-        &self,
-        ctx: &RequestContext,
-        request: &v1::ListTopicsRequest,
-    ) -> v1::ListTopicsResponse {
-        let size = match request.page_size as usize {
-            0 => TOPICS_PAGE_MAX,
-            size => size.min(TOPICS_PAGE_MAX),
-        };
-        // The token is the last name of the page before, so that topics may be created and deleted in between.
-        let (page, has_more) = self.broker.list_topics(ctx, &request.page_token, size).await;
-        let last = page.last().filter(|_| has_more).map(|topic| topic.name.to_string());
-        let topics = page.iter().map(|topic| v1::TopicSummary {
-            name: topic.name.to_string(),
-            partitions: topic.partition_count(),
-            replication_factor: topic.definition.replication_factor,
-            id: topic.id.to_string(),
-        });
-        v1::ListTopicsResponse { topics: topics.collect(), next_page_token: last.unwrap_or_default() }
-    }
-
-    async fn describe_topic(
-        &self,
-        ctx: &RequestContext,
-        request: v1::DescribeTopicRequest,
-    ) -> Result<v1::DescribeTopicResponse, ApiError> {
-        ctx.authorize(Action::Describe, &request.name).await?;
-        let topics = &self.broker.topics;
-        let topic = match request.create_missing {
-            true => topics.get_or_create(ctx, &request.name).await?,
-            false => topics.get_any(&request.name).await?,
-        };
-        let partitions = match ctx.may_forward {
-            true => self.broker.describe_with_reports(&topic).await,
-            false => self.broker.describe(&topic),
-        };
-        Ok(v1::DescribeTopicResponse { topic: Some(describe(&topic, partitions)) })
-    }
-
-    async fn alter_topic(
-        &self,
-        ctx: &RequestContext,
-        request: v1::AlterTopicRequest,
-    ) -> Result<v1::AlterTopicResponse, ApiError> {
-        ctx.authorize(Action::Alter, &request.name).await?;
-        let name = TopicName::new(&request.name)?;
-        let settings = topic_settings(request.settings)?;
-        // Settings that the request leaves out stay as they are.
-        let mut settings = SettingsChange {
-            retention_bytes: settings.retention_bytes.map(Some),
-            retention_ms: settings.retention_ms.map(Some),
-            segment_bytes: settings.segment_bytes.map(Some),
-            record_bytes_max: settings.record_bytes_max.map(Some),
-            cleanup_policy: settings.cleanup_policy.map(Some),
-            without_effect: BTreeMap::new(),
-        };
-        for setting in &request.reset_settings {
-            match setting.as_str() {
-                "retention_bytes" => settings.retention_bytes = Some(None),
-                "retention_ms" => settings.retention_ms = Some(None),
-                "segment_bytes" => settings.segment_bytes = Some(None),
-                "record_bytes_max" => settings.record_bytes_max = Some(None),
-                "cleanup_policy" => settings.cleanup_policy = Some(None),
-                _ => return Err(invalid("reset_settings", format!("there is no setting {setting:?}"))),
-            }
-        }
-        let change = TopicChange {
-            partitions: request.partitions,
-            replication_factor: request.replication_factor,
-            settings,
-        };
-        let topic = self.broker.topics.alter(name, change).await?;
-        Ok(v1::AlterTopicResponse { topic: Some(describe(&topic, self.broker.describe(&topic))) })
-    }
-
-    async fn delete_topic(
-        &self,
-        ctx: &RequestContext,
-        request: v1::DeleteTopicRequest,
-    ) -> Result<v1::DeleteTopicResponse, ApiError> {
-        ctx.authorize(Action::Delete, &request.name).await?;
-        self.broker.topics.delete(TopicName::new(&request.name)?).await?;
-        Ok(v1::DeleteTopicResponse {})
-    }
-
-    async fn trim_topic(
-        &self,
-        ctx: &RequestContext,
-        request: v1::TrimTopicRequest,
-    ) -> Result<v1::TrimTopicResponse, ApiError> {
-        ctx.authorize(Action::Trim, &request.topic).await?;
-        let target = self.broker.topics.get(&request.topic).await?.partition(request.partition)?;
-        let log_start_offset = self.broker.trim(ctx, &target, Offset::new(request.before_offset)).await?;
-        Ok(v1::TrimTopicResponse { log_start_offset: log_start_offset.get() })
-    }
-
-    async fn join_cluster(
-        &self,
-        ctx: &RequestContext,
-        request: v1::JoinClusterRequest,
-    ) -> Result<v1::JoinClusterResponse, ApiError> {
-        let v1::JoinClusterRequest { name, rpc_addr, gossip_addr, rack, feature_level } = request;
-        let feature_level = FeatureLevel::new(feature_level);
-        let node = NodeRegistration { name, rpc_addr, gossip_addr, rack, feature_level };
-        let joined = self.broker.add_node(ctx, node).await?;
-        Ok(v1::JoinClusterResponse {
-            cluster_id: joined.cluster_id,
-            node_id: joined.node_id.get(),
-            servers: joined.servers.iter().map(server_to_proto).collect(),
-        })
-    }
-
-    async fn transfer_leadership(
-        &self,
-        ctx: &RequestContext,
-        request: v1::TransferLeadershipRequest,
-    ) -> Result<v1::TransferLeadershipResponse, ApiError> {
-        let target = match request.topic.as_str() {
-            "" => None,
-            topic => Some(self.broker.topics.get_any(topic).await?.partition(request.partition)?),
-        };
-        let to = request.to.map(NodeId::new);
-        let leader = if request.accept_data_loss {
-            let Some(target) = &target else {
-                return Err(invalid("accept_data_loss", "choose a partition"));
-            };
-            self.broker.recover_partition(target, to, request.recreate).await?
-        } else {
-            self.broker.transfer_leadership(ctx, target.as_ref(), to).await?
-        };
-        Ok(v1::TransferLeadershipResponse { leader: leader.get() })
-    }
-
-    async fn decommission_server(
-        &self,
-        request: v1::DecommissionServerRequest,
-    ) -> Result<v1::DecommissionServerResponse, ApiError> {
-        let node = NodeId::new(request.id);
-        self.broker.decommission(node, request.cancel).await?;
-        let servers = self.broker.view.info().servers;
-        let found = servers.iter().find(|server| server.id == node).map(server_to_proto);
-        Ok(v1::DecommissionServerResponse { server: found })
-    }
-
-    async fn maintain_server(
-        &self,
-        request: v1::MaintainServerRequest,
-    ) -> Result<v1::MaintainServerResponse, ApiError> {
-        self.broker.maintain(NodeId::new(request.id), request.duration_ms).await?;
-        Ok(v1::MaintainServerResponse {})
-    }
-
-    async fn create_user(
-        &self,
-        ctx: &RequestContext,
-        request: v1::CreateUserRequest,
-    ) -> Result<v1::CreateUserResponse, ApiError> {
-        let v1::CreateUserRequest { name, password, replace } = request;
-        // The policy treats users like the subjects of certificates, so both need a valid common name.
-        let name = CommonName::new(&name).map_err(|error| invalid("name", error))?;
-        self.broker.users.create(ctx, name.as_str(), password, replace).await?;
-        Ok(v1::CreateUserResponse {})
-    }
-
-    fn list_users(&self, ctx: &RequestContext) -> Result<v1::ListUsersResponse, ApiError> {
-        let users = self.broker.users.list(ctx)?.into_iter().map(|(name, password_set_time)| v1::User {
-            name,
-            password_set_time: Some(to_proto_time(password_set_time)),
-        });
-        Ok(v1::ListUsersResponse { users: users.collect() })
-    }
-
-    async fn delete_user(
-        &self,
-        ctx: &RequestContext,
-        request: v1::DeleteUserRequest,
-    ) -> Result<v1::DeleteUserResponse, ApiError> {
-        self.broker.users.delete(ctx, &request.name).await?;
-        Ok(v1::DeleteUserResponse {})
-    }
-
-    async fn check_access(
-        &self,
-        ctx: &RequestContext,
-        request: v1::CheckAccessRequest,
-    ) -> Result<v1::CheckAccessResponse, ApiError> {
-        if request.object.is_empty() {
-            return Err(invalid("object", "use a topic, group:NAME, or * for the cluster"));
-        }
-        let Principal::Subject(caller) = &ctx.principal else {
-            return Ok(v1::CheckAccessResponse { decisions: everything_allowed(), ..Default::default() });
-        };
-        let subject = if request.subject.is_empty() { &*caller.name } else { request.subject.as_str() };
-        if subject != &*caller.name {
-            ctx.authorize_object(Action::Admin, Object::Cluster).await?;
-        }
-        let authorizer = &caller.access.authorizer;
-        let mut decisions = Vec::new();
-        for action in Action::ALL {
-            let decision = authorizer.decide(subject, Object::parse(&request.object), action).await;
-            let reason = decision.basis.to_string();
-            decisions.push(v1::AccessDecision {
-                action: action.to_string(),
-                allowed: decision.allowed,
-                reason,
-            });
-        }
-        let is_admin = ctx.is_allowed(Action::Admin, Object::Cluster).await;
-        let (rules, subjects) = authorizer.with_policy(|policy| {
-            let rules = policy.rules_about(subject).into_iter().take(RULES_LISTED_MAX).map(access_rule);
-            let subjects = policy.subjects().into_iter().take(if is_admin { RULES_LISTED_MAX } else { 0 });
-            (rules.collect(), subjects.map(str::to_owned).collect())
-        });
-        Ok(v1::CheckAccessResponse { subject: subject.to_owned(), decisions, rules, subjects })
-    }
-}
-
 #[tonic::async_trait]
+#[deny(clippy::missing_trait_methods)]
 impl ClusterService for ClusterApi {
-    type WatchServersStream = futures::stream::BoxStream<'static, Result<v1::WatchServersResponse, Status>>;
-
-    async fn get_servers(
-        &self,
-        _request: Request<v1::GetServersRequest>,
-    ) -> Result<Response<v1::GetServersResponse>, Status> {
+    async fn get_servers(&self, _request: Request<v1::GetServersRequest>) -> Answer<v1::GetServersResponse> {
         Ok(Response::new(servers_response(&self.broker.view.info())))
     }
 
     async fn watch_servers(
         &self,
         _request: Request<v1::WatchServersRequest>,
-    ) -> Result<Response<Self::WatchServersStream>, Status> {
+    ) -> Answer<BoxStream<v1::WatchServersResponse>> {
         let heartbeat = Duration::from_millis(WATCH_HEARTBEAT_MS);
         let changes = self.broker.servers.watch(self.broker.shutdown.clone(), heartbeat);
         let responses = changes.map(|change| {
@@ -297,7 +59,7 @@ impl ClusterService for ClusterApi {
     async fn get_cluster_health(
         &self,
         request: Request<v1::GetClusterHealthRequest>,
-    ) -> Result<Response<v1::GetClusterHealthResponse>, Status> {
+    ) -> Answer<v1::GetClusterHealthResponse> {
         let ctx = context(&request)?;
         // A node that was decommissioned gets no answers from the others, and would report that they have failed.
         if self.broker.shutdown.has_begun() {
@@ -309,7 +71,7 @@ impl ClusterService for ClusterApi {
     async fn init_cluster(
         &self,
         _request: Request<v1::InitClusterRequest>,
-    ) -> Result<Response<v1::InitClusterResponse>, Status> {
+    ) -> Answer<v1::InitClusterResponse> {
         let message = format!("the server belongs to a cluster already: it is {}", self.broker.view.identity);
         Err(to_status(ApiError::new(Reason::ClusterExists, message)))
     }
@@ -317,125 +79,269 @@ impl ClusterService for ClusterApi {
     async fn join_cluster(
         &self,
         request: Request<v1::JoinClusterRequest>,
-    ) -> Result<Response<v1::JoinClusterResponse>, Status> {
-        let ctx = context(&request)?;
-        respond(&self.broker, ClusterApi::join_cluster(self, &ctx, request.into_inner()).await)
+    ) -> Answer<v1::JoinClusterResponse> {
+        handle(&self.broker, request, |ctx, request| async move {
+            let v1::JoinClusterRequest { name, rpc_addr, gossip_addr, rack, feature_level } = request;
+            let feature_level = FeatureLevel::new(feature_level);
+            let node = NodeRegistration { name, rpc_addr, gossip_addr, rack, feature_level };
+            let joined = self.broker.add_node(&ctx, node).await?;
+            Ok(v1::JoinClusterResponse {
+                cluster_id: joined.cluster_id,
+                node_id: joined.node_id.get(),
+                servers: joined.servers.iter().map(server_to_proto).collect(),
+            })
+        })
+        .await
     }
 
     async fn transfer_leadership(
         &self,
         request: Request<v1::TransferLeadershipRequest>,
-    ) -> Result<Response<v1::TransferLeadershipResponse>, Status> {
-        let ctx = context(&request)?;
-        respond(&self.broker, ClusterApi::transfer_leadership(self, &ctx, request.into_inner()).await)
+    ) -> Answer<v1::TransferLeadershipResponse> {
+        handle(&self.broker, request, |ctx, request| async move {
+            let target = match request.topic.as_str() {
+                "" => None,
+                topic => Some(self.broker.topics.get_any(topic).await?.partition(request.partition)?),
+            };
+            let to = request.to.map(NodeId::new);
+            let leader = if request.accept_data_loss {
+                let Some(target) = &target else {
+                    return Err(invalid("accept_data_loss", "choose a partition"));
+                };
+                self.broker.recover_partition(target, to, request.recreate).await?
+            } else {
+                self.broker.transfer_leadership(&ctx, target.as_ref(), to).await?
+            };
+            Ok(v1::TransferLeadershipResponse { leader: leader.get() })
+        })
+        .await
     }
 
     async fn recover_controller(
         &self,
         request: Request<v1::RecoverControllerRequest>,
-    ) -> Result<Response<v1::RecoverControllerResponse>, Status> {
+    ) -> Answer<v1::RecoverControllerResponse> {
         recover_controller(&self.recovery, request.into_inner()).await
     }
 
     async fn decommission_server(
         &self,
         request: Request<v1::DecommissionServerRequest>,
-    ) -> Result<Response<v1::DecommissionServerResponse>, Status> {
-        respond(&self.broker, ClusterApi::decommission_server(self, request.into_inner()).await)
+    ) -> Answer<v1::DecommissionServerResponse> {
+        handle(&self.broker, request, |_, request| async move {
+            let node = NodeId::new(request.id);
+            self.broker.decommission(node, request.cancel).await?;
+            let servers = self.broker.view.info().servers;
+            let found = servers.iter().find(|server| server.id == node).map(server_to_proto);
+            Ok(v1::DecommissionServerResponse { server: found })
+        })
+        .await
     }
 
     async fn readmit_server(
         &self,
         request: Request<v1::ReadmitServerRequest>,
-    ) -> Result<Response<v1::ReadmitServerResponse>, Status> {
-        let readmitted = self.broker.readmit(&request.get_ref().name).await;
-        respond(&self.broker, readmitted.map(|()| v1::ReadmitServerResponse {}))
+    ) -> Answer<v1::ReadmitServerResponse> {
+        handle(&self.broker, request, |_, request| async move {
+            self.broker.readmit(&request.name).await?;
+            Ok(v1::ReadmitServerResponse {})
+        })
+        .await
     }
 
     async fn maintain_server(
         &self,
         request: Request<v1::MaintainServerRequest>,
-    ) -> Result<Response<v1::MaintainServerResponse>, Status> {
-        respond(&self.broker, ClusterApi::maintain_server(self, request.into_inner()).await)
+    ) -> Answer<v1::MaintainServerResponse> {
+        handle(&self.broker, request, |_, request| async move {
+            self.broker.maintain(NodeId::new(request.id), request.duration_ms).await?;
+            Ok(v1::MaintainServerResponse {})
+        })
+        .await
     }
 
     async fn create_topic(
         &self,
         request: Request<v1::CreateTopicRequest>,
-    ) -> Result<Response<v1::CreateTopicResponse>, Status> {
-        let ctx = context(&request)?;
-        respond(&self.broker, ClusterApi::create_topic(self, &ctx, request.into_inner()).await)
+    ) -> Answer<v1::CreateTopicResponse> {
+        handle(&self.broker, request, |ctx, request| async move {
+            ctx.authorize(Action::Create, &request.name).await?;
+            let new = NewTopic {
+                name: TopicName::new(&request.name)?,
+                partitions: Some(request.partitions).filter(|partitions| *partitions > 0),
+                replication_factor: Some(request.replication_factor).filter(|factor| *factor > 0),
+                settings: topic_settings(request.settings)?,
+            };
+            let topic = self.broker.topics.create(new).await?;
+            Ok(v1::CreateTopicResponse { topic: Some(describe(&topic, self.broker.describe(&topic))) })
+        })
+        .await
     }
 
-    async fn list_topics(
-        &self,
-        request: Request<v1::ListTopicsRequest>,
-    ) -> Result<Response<v1::ListTopicsResponse>, Status> {
-        let ctx = context(&request)?;
-        Ok(Response::new(ClusterApi::list_topics(self, &ctx, request.get_ref()).await))
+    async fn list_topics(&self, request: Request<v1::ListTopicsRequest>) -> Answer<v1::ListTopicsResponse> {
+        handle(&self.broker, request, |ctx, request| async move {
+            let size = match request.page_size as usize {
+                0 => TOPICS_PAGE_MAX,
+                size => size.min(TOPICS_PAGE_MAX),
+            };
+            // The token is the last name of the page before, so that topics may be created and deleted in between.
+            let (page, has_more) = self.broker.list_topics(&ctx, &request.page_token, size).await;
+            let last = page.last().filter(|_| has_more).map(|topic| topic.name.to_string());
+            let topics = page.iter().map(|topic| v1::TopicSummary {
+                name: topic.name.to_string(),
+                partitions: topic.partition_count(),
+                replication_factor: topic.definition.replication_factor,
+                id: topic.id.to_string(),
+            });
+            Ok(v1::ListTopicsResponse { topics: topics.collect(), next_page_token: last.unwrap_or_default() })
+        })
+        .await
     }
 
     async fn describe_topic(
         &self,
         request: Request<v1::DescribeTopicRequest>,
-    ) -> Result<Response<v1::DescribeTopicResponse>, Status> {
-        let ctx = context(&request)?;
-        respond(&self.broker, ClusterApi::describe_topic(self, &ctx, request.into_inner()).await)
+    ) -> Answer<v1::DescribeTopicResponse> {
+        handle(&self.broker, request, |ctx, request| async move {
+            ctx.authorize(Action::Describe, &request.name).await?;
+            let topics = &self.broker.topics;
+            let topic = match request.create_missing {
+                true => topics.get_or_create(&ctx, &request.name).await?,
+                false => topics.get_any(&request.name).await?,
+            };
+            let partitions = match ctx.may_forward {
+                true => self.broker.describe_with_reports(&topic).await,
+                false => self.broker.describe(&topic),
+            };
+            Ok(v1::DescribeTopicResponse { topic: Some(describe(&topic, partitions)) })
+        })
+        .await
     }
 
-    async fn alter_topic(
-        &self,
-        request: Request<v1::AlterTopicRequest>,
-    ) -> Result<Response<v1::AlterTopicResponse>, Status> {
-        let ctx = context(&request)?;
-        respond(&self.broker, ClusterApi::alter_topic(self, &ctx, request.into_inner()).await)
+    async fn alter_topic(&self, request: Request<v1::AlterTopicRequest>) -> Answer<v1::AlterTopicResponse> {
+        handle(&self.broker, request, |ctx, request| async move {
+            ctx.authorize(Action::Alter, &request.name).await?;
+            let name = TopicName::new(&request.name)?;
+            let settings = topic_settings(request.settings)?;
+            // Settings that the request leaves out stay as they are.
+            let mut settings = SettingsChange {
+                retention_bytes: settings.retention_bytes.map(Some),
+                retention_ms: settings.retention_ms.map(Some),
+                segment_bytes: settings.segment_bytes.map(Some),
+                record_bytes_max: settings.record_bytes_max.map(Some),
+                cleanup_policy: settings.cleanup_policy.map(Some),
+                without_effect: BTreeMap::new(),
+            };
+            for setting in &request.reset_settings {
+                match setting.as_str() {
+                    "retention_bytes" => settings.retention_bytes = Some(None),
+                    "retention_ms" => settings.retention_ms = Some(None),
+                    "segment_bytes" => settings.segment_bytes = Some(None),
+                    "record_bytes_max" => settings.record_bytes_max = Some(None),
+                    "cleanup_policy" => settings.cleanup_policy = Some(None),
+                    _ => return Err(invalid("reset_settings", format!("there is no setting {setting:?}"))),
+                }
+            }
+            let change = TopicChange {
+                partitions: request.partitions,
+                replication_factor: request.replication_factor,
+                settings,
+            };
+            let topic = self.broker.topics.alter(name, change).await?;
+            Ok(v1::AlterTopicResponse { topic: Some(describe(&topic, self.broker.describe(&topic))) })
+        })
+        .await
     }
 
     async fn delete_topic(
         &self,
         request: Request<v1::DeleteTopicRequest>,
-    ) -> Result<Response<v1::DeleteTopicResponse>, Status> {
-        let ctx = context(&request)?;
-        respond(&self.broker, ClusterApi::delete_topic(self, &ctx, request.into_inner()).await)
+    ) -> Answer<v1::DeleteTopicResponse> {
+        handle(&self.broker, request, |ctx, request| async move {
+            ctx.authorize(Action::Delete, &request.name).await?;
+            self.broker.topics.delete(TopicName::new(&request.name)?).await?;
+            Ok(v1::DeleteTopicResponse {})
+        })
+        .await
     }
 
-    async fn trim_topic(
-        &self,
-        request: Request<v1::TrimTopicRequest>,
-    ) -> Result<Response<v1::TrimTopicResponse>, Status> {
-        let ctx = context(&request)?;
-        respond(&self.broker, ClusterApi::trim_topic(self, &ctx, request.into_inner()).await)
+    async fn trim_topic(&self, request: Request<v1::TrimTopicRequest>) -> Answer<v1::TrimTopicResponse> {
+        handle(&self.broker, request, |ctx, request| async move {
+            ctx.authorize(Action::Trim, &request.topic).await?;
+            let target = self.broker.topics.get(&request.topic).await?.partition(request.partition)?;
+            let log_start_offset =
+                self.broker.trim(&ctx, &target, Offset::new(request.before_offset)).await?;
+            Ok(v1::TrimTopicResponse { log_start_offset: log_start_offset.get() })
+        })
+        .await
     }
 
-    async fn create_user(
-        &self,
-        request: Request<v1::CreateUserRequest>,
-    ) -> Result<Response<v1::CreateUserResponse>, Status> {
-        let ctx = context(&request)?;
-        respond(&self.broker, ClusterApi::create_user(self, &ctx, request.into_inner()).await)
+    async fn create_user(&self, request: Request<v1::CreateUserRequest>) -> Answer<v1::CreateUserResponse> {
+        handle(&self.broker, request, |ctx, request| async move {
+            let v1::CreateUserRequest { name, password, replace } = request;
+            // The policy treats users like the subjects of certificates, so both need a valid common name.
+            let name = CommonName::new(&name).map_err(|error| invalid("name", error))?;
+            self.broker.users.create(&ctx, name.as_str(), password, replace).await?;
+            Ok(v1::CreateUserResponse {})
+        })
+        .await
     }
 
-    async fn list_users(
-        &self,
-        request: Request<v1::ListUsersRequest>,
-    ) -> Result<Response<v1::ListUsersResponse>, Status> {
-        respond(&self.broker, ClusterApi::list_users(self, &context(&request)?))
+    async fn list_users(&self, request: Request<v1::ListUsersRequest>) -> Answer<v1::ListUsersResponse> {
+        handle(&self.broker, request, |ctx, _| async move {
+            let users = self.broker.users.list(&ctx)?.into_iter().map(|(name, password_set_time)| v1::User {
+                name,
+                password_set_time: Some(to_proto_time(password_set_time)),
+            });
+            Ok(v1::ListUsersResponse { users: users.collect() })
+        })
+        .await
     }
 
-    async fn delete_user(
-        &self,
-        request: Request<v1::DeleteUserRequest>,
-    ) -> Result<Response<v1::DeleteUserResponse>, Status> {
-        let ctx = context(&request)?;
-        respond(&self.broker, ClusterApi::delete_user(self, &ctx, request.into_inner()).await)
+    async fn delete_user(&self, request: Request<v1::DeleteUserRequest>) -> Answer<v1::DeleteUserResponse> {
+        handle(&self.broker, request, |ctx, request| async move {
+            self.broker.users.delete(&ctx, &request.name).await?;
+            Ok(v1::DeleteUserResponse {})
+        })
+        .await
     }
 
     async fn check_access(
         &self,
         request: Request<v1::CheckAccessRequest>,
-    ) -> Result<Response<v1::CheckAccessResponse>, Status> {
-        let ctx = context(&request)?;
-        respond(&self.broker, ClusterApi::check_access(self, &ctx, request.into_inner()).await)
+    ) -> Answer<v1::CheckAccessResponse> {
+        handle(&self.broker, request, |ctx, request| async move {
+            if request.object.is_empty() {
+                return Err(invalid("object", "use a topic, group:NAME, or * for the cluster"));
+            }
+            let Principal::Subject(caller) = &ctx.principal else {
+                return Ok(v1::CheckAccessResponse { decisions: everything_allowed(), ..Default::default() });
+            };
+            let subject = if request.subject.is_empty() { &*caller.name } else { request.subject.as_str() };
+            if subject != &*caller.name {
+                ctx.authorize_object(Action::Admin, Object::Cluster).await?;
+            }
+            let authorizer = &caller.access.authorizer;
+            let mut decisions = Vec::new();
+            for action in Action::ALL {
+                let decision = authorizer.decide(subject, Object::parse(&request.object), action).await;
+                let reason = decision.basis.to_string();
+                decisions.push(v1::AccessDecision {
+                    action: action.to_string(),
+                    allowed: decision.allowed,
+                    reason,
+                });
+            }
+            let is_admin = ctx.is_allowed(Action::Admin, Object::Cluster).await;
+            let (rules, subjects) = authorizer.with_policy(|policy| {
+                let rules = policy.rules_about(subject).into_iter().take(RULES_LISTED_MAX).map(access_rule);
+                let subjects =
+                    policy.subjects().into_iter().take(if is_admin { RULES_LISTED_MAX } else { 0 });
+                (rules.collect(), subjects.map(str::to_owned).collect())
+            });
+            Ok(v1::CheckAccessResponse { subject: subject.to_owned(), decisions, rules, subjects })
+        })
+        .await
     }
 }
 

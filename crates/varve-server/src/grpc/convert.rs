@@ -14,6 +14,9 @@ use varve_env::telemetry::TraceContext;
 use varve_replica::{Consistency, Start};
 use varve_types::{ApiError, NodeId, Offset, Reason, Timestamp};
 
+/// The result of an RPC.
+pub(super) type Answer<T> = Result<Response<T>, Status>;
+
 /// The context of a request: its caller, as the access guard has identified it, and its headers.
 pub(super) fn context<T>(request: &Request<T>) -> Result<RequestContext, Status> {
     let principal = request.extensions().get::<Principal>().cloned().ok_or_else(|| {
@@ -30,9 +33,17 @@ pub(super) fn status(broker: &Broker, error: ApiError) -> Status {
     to_status(broker.view.with_leader_addr(error))
 }
 
-/// The response of a handler, with its error as a status.
-pub(super) fn respond<T>(broker: &Broker, result: Result<T, ApiError>) -> Result<Response<T>, Status> {
-    result.map(Response::new).map_err(|error| status(broker, error))
+/// Handles an RPC with one request and one response. `handler` gets the context and the message.
+pub(super) async fn handle<R, T, Fut>(
+    broker: &Broker,
+    request: Request<R>,
+    handler: impl FnOnce(RequestContext, R) -> Fut,
+) -> Answer<T>
+where
+    Fut: Future<Output = Result<T, ApiError>>,
+{
+    let ctx = context(&request)?;
+    handler(ctx, request.into_inner()).await.map(Response::new).map_err(|error| status(broker, error))
 }
 
 pub(super) fn to_proto_time(time: Timestamp) -> prost_types::Timestamp {

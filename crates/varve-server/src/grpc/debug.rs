@@ -6,10 +6,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt;
-use futures::stream::BoxStream;
 use serde_json::{Value, json};
-use tonic::{Request, Response, Status};
-use varve_api::status::to_status;
+use tonic::codegen::BoxStream;
+use tonic::{Request, Response};
 use varve_api::time::duration_to_proto;
 use varve_api::v1;
 use varve_api::v1::debug_service_server::DebugService;
@@ -20,6 +19,7 @@ use varve_env::telemetry::TracedStage;
 use varve_storage::list_files;
 use varve_types::{ApiError, PartitionId, Reason};
 
+use super::convert::{Answer, handle};
 use crate::telemetry::History;
 use crate::{BuildInfo, Inspection, ProfileError};
 
@@ -60,16 +60,6 @@ impl DebugApi {
         let none =
             || ApiError::new(Reason::Unimplemented, "the process of this server does not support inspection");
         self.process.clone().ok_or_else(none)
-    }
-
-    fn set_filter(&self, filter: &str) -> Result<v1::SetLogFilterResponse, ApiError> {
-        let process = self.process()?;
-        let previous = process.log_filter();
-        if !filter.is_empty() {
-            process.set_log_filter(filter).map_err(|problem| invalid("filter", problem))?;
-            tracing::warn!(target: "varve::audit", filter, previous, "the log filter was changed");
-        }
-        Ok(v1::SetLogFilterResponse { filter: process.log_filter(), previous })
     }
 
     async fn collect(&self) -> Vec<File> {
@@ -159,39 +149,6 @@ impl DebugApi {
         }
         Value::Array(replicas)
     }
-
-    fn trace(&self, trace_id: &str) -> Result<v1::GetTraceResponse, ApiError> {
-        let trace_id = u128::from_str_radix(trace_id, 16).map_err(|error| invalid("trace_id", error))?;
-        let stages = self.broker.env.telemetry.stages.of_trace(trace_id);
-        let start = |stage: &TracedStage| stage.end.checked_sub(stage.duration).unwrap_or(stage.end);
-        let first = stages.iter().map(start).min();
-        let stages = stages.iter().map(|stage| v1::TraceStage {
-            name: stage.stage.name().to_owned(),
-            follower: stage.is_follower,
-            start: first.map(|first| duration_to_proto(start(stage).duration_since(first))),
-            duration: Some(duration_to_proto(stage.duration)),
-        });
-        Ok(v1::GetTraceResponse { stages: stages.collect() })
-    }
-
-    async fn profile(&self, request: v1::ProfileRequest) -> Result<v1::ProfileResponse, ApiError> {
-        let process = self.process()?;
-        if !(1..=PROFILE_SECONDS_MAX).contains(&request.seconds) {
-            return Err(invalid("seconds", format!("it must be 1 to {PROFILE_SECONDS_MAX}")));
-        }
-        let frequency = if request.frequency == 0 { FREQUENCY } else { request.frequency };
-        if frequency > FREQUENCY_MAX {
-            return Err(invalid("frequency", format!("it must be at most {FREQUENCY_MAX}")));
-        }
-        let duration = Duration::from_secs(request.seconds.into());
-        let profile = self.broker.env.blocking.run(move || process.profile(duration, frequency)).await;
-        let folded = profile.map_err(|error| match error {
-            ProfileError::Unsupported(_) => ApiError::new(Reason::Unimplemented, error.to_string()),
-            ProfileError::Busy => overloaded("profiles", error.to_string()),
-            ProfileError::Failed(_) => ApiError::new(Reason::Internal, error.to_string()),
-        })?;
-        Ok(v1::ProfileResponse { folded })
-    }
 }
 
 fn replica(topic: &str, number: u32, id: PartitionId, local: &Replica) -> Option<Value> {
@@ -244,40 +201,72 @@ fn parts(file: File) -> Vec<v1::CollectResponse> {
 }
 
 #[tonic::async_trait]
+#[deny(clippy::missing_trait_methods)]
 impl DebugService for DebugApi {
-    type CollectStream = BoxStream<'static, Result<v1::CollectResponse, Status>>;
-
     async fn set_log_filter(
         &self,
         request: Request<v1::SetLogFilterRequest>,
-    ) -> Result<Response<v1::SetLogFilterResponse>, Status> {
-        self.set_filter(&request.into_inner().filter).map(Response::new).map_err(to_status)
+    ) -> Answer<v1::SetLogFilterResponse> {
+        handle(&self.broker, request, |_, request| async move {
+            let process = self.process()?;
+            let filter = request.filter.as_str();
+            let previous = process.log_filter();
+            if !filter.is_empty() {
+                process.set_log_filter(filter).map_err(|problem| invalid("filter", problem))?;
+                tracing::warn!(target: "varve::audit", filter, previous, "the log filter was changed");
+            }
+            Ok(v1::SetLogFilterResponse { filter: process.log_filter(), previous })
+        })
+        .await
     }
 
-    async fn collect(&self, _: Request<v1::CollectRequest>) -> Result<Response<Self::CollectStream>, Status> {
+    async fn collect(&self, _: Request<v1::CollectRequest>) -> Answer<BoxStream<v1::CollectResponse>> {
         let files = DebugApi::collect(self).await;
         let parts = files.into_iter().flat_map(parts).map(Ok);
         Ok(Response::new(futures::stream::iter(parts).boxed()))
     }
 
-    async fn profile(
-        &self,
-        request: Request<v1::ProfileRequest>,
-    ) -> Result<Response<v1::ProfileResponse>, Status> {
-        DebugApi::profile(self, request.into_inner()).await.map(Response::new).map_err(to_status)
+    async fn profile(&self, request: Request<v1::ProfileRequest>) -> Answer<v1::ProfileResponse> {
+        handle(&self.broker, request, |_, request| async move {
+            let process = self.process()?;
+            if !(1..=PROFILE_SECONDS_MAX).contains(&request.seconds) {
+                return Err(invalid("seconds", format!("it must be 1 to {PROFILE_SECONDS_MAX}")));
+            }
+            let frequency = if request.frequency == 0 { FREQUENCY } else { request.frequency };
+            if frequency > FREQUENCY_MAX {
+                return Err(invalid("frequency", format!("it must be at most {FREQUENCY_MAX}")));
+            }
+            let duration = Duration::from_secs(request.seconds.into());
+            let profile = self.broker.env.blocking.run(move || process.profile(duration, frequency)).await;
+            let folded = profile.map_err(|error| match error {
+                ProfileError::Unsupported(_) => ApiError::new(Reason::Unimplemented, error.to_string()),
+                ProfileError::Busy => overloaded("profiles", error.to_string()),
+                ProfileError::Failed(_) => ApiError::new(Reason::Internal, error.to_string()),
+            })?;
+            Ok(v1::ProfileResponse { folded })
+        })
+        .await
     }
 
-    async fn get_trace(
-        &self,
-        request: Request<v1::GetTraceRequest>,
-    ) -> Result<Response<v1::GetTraceResponse>, Status> {
-        self.trace(&request.get_ref().trace_id).map(Response::new).map_err(to_status)
+    async fn get_trace(&self, request: Request<v1::GetTraceRequest>) -> Answer<v1::GetTraceResponse> {
+        handle(&self.broker, request, |_, request| async move {
+            let trace_id =
+                u128::from_str_radix(&request.trace_id, 16).map_err(|error| invalid("trace_id", error))?;
+            let stages = self.broker.env.telemetry.stages.of_trace(trace_id);
+            let start = |stage: &TracedStage| stage.end.checked_sub(stage.duration).unwrap_or(stage.end);
+            let first = stages.iter().map(start).min();
+            let stages = stages.iter().map(|stage| v1::TraceStage {
+                name: stage.stage.name().to_owned(),
+                follower: stage.is_follower,
+                start: first.map(|first| duration_to_proto(start(stage).duration_since(first))),
+                duration: Some(duration_to_proto(stage.duration)),
+            });
+            Ok(v1::GetTraceResponse { stages: stages.collect() })
+        })
+        .await
     }
 
-    async fn get_history(
-        &self,
-        request: Request<v1::GetHistoryRequest>,
-    ) -> Result<Response<v1::GetHistoryResponse>, Status> {
+    async fn get_history(&self, request: Request<v1::GetHistoryRequest>) -> Answer<v1::GetHistoryResponse> {
         Ok(Response::new(self.history.read(&request.get_ref().group)))
     }
 }

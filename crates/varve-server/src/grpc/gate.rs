@@ -108,7 +108,7 @@ impl Service<Request<Body>> for StartupGate {
             }
             Some((_, services)) => match services.find(&request) {
                 Some(handler) => return handler(request),
-                None => ApiError::new(Reason::Unimplemented, "this server has no such gRPC service"),
+                None => ApiError::new(Reason::Unimplemented, "this server has no such RPC"),
             },
             None if has_cluster.load(Ordering::Relaxed) => {
                 if request.uri().path() == RECOVER_CONTROLLER

@@ -4,22 +4,22 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tonic::{Request, Response, Status};
+use tonic::Request;
 use varve_api::prost_types;
 use varve_api::time::{duration_from_proto, duration_to_proto};
 use varve_api::v1;
 use varve_api::v1::group_service_server::GroupService;
+use varve_broker::Broker;
 use varve_broker::error::invalid;
 use varve_broker::groups::{
     CommittedOffset, CommittedPosition, CommittingMember, GroupDescription, GroupMember, LeaveOptions,
     MemberHeartbeat, NamedPartition, PartitionLag, PartitionOffset,
 };
 use varve_broker::topics::TopicPartition;
-use varve_broker::{Broker, RequestContext};
 use varve_controller::PARTITIONS_MAX;
 use varve_types::{ApiError, Offset, Reason, TopicId, TopicName, meta};
 
-use super::convert::{context, respond, to_proto_time};
+use super::convert::{Answer, handle, to_proto_time};
 use crate::security::ConnectInfo;
 
 /// The session timeout of a member that does not request one.
@@ -33,204 +33,176 @@ pub(crate) struct GroupApi {
     pub(super) broker: Arc<Broker>,
 }
 
-impl GroupApi {
-    async fn heartbeat(
-        &self,
-        ctx: &RequestContext,
-        request: v1::HeartbeatRequest,
-        client_host: String,
-    ) -> Result<v1::HeartbeatResponse, ApiError> {
-        let subscription = request.subscription.as_ref();
-        // A member without topics would wait for partitions forever. Kafka's clients may do so, but do not call this.
-        if subscription.is_some_and(|subscription| subscription.topics.is_empty()) {
-            return Err(invalid("subscription.topics", "a member needs at least one topic"));
-        }
-        let assignor = match subscription.map_or("", |subscription| &subscription.assignor) {
-            "" => None,
-            name => Some(name.parse().map_err(|error| invalid("subscription.assignor", error))?),
-        };
-        let session_timeout = subscription.and_then(|subscription| subscription.session_timeout.as_ref());
-        let rebalance_timeout = subscription.and_then(|subscription| subscription.rebalance_timeout.as_ref());
-        let heartbeat = MemberHeartbeat {
-            group: request.group,
-            member: request.member_id,
-            instance: Some(request.instance_id).filter(|instance| !instance.is_empty()),
-            epoch: request.member_epoch,
-            topics: subscription.map(|subscription| topic_names(&subscription.topics)).transpose()?,
-            pattern: None,
-            assignor,
-            session_timeout: duration("subscription.session_timeout", session_timeout, SESSION_TIMEOUT)?,
-            rebalance_timeout: duration(
-                "subscription.rebalance_timeout",
-                rebalance_timeout,
-                REBALANCE_TIMEOUT,
-            )?,
-            client_id: subscription.map(|subscription| subscription.client_id.clone()).unwrap_or_default(),
-            client_host,
-            owned: Some(partitions_from_proto(&request.owned)?),
-            wait: duration("max_wait", request.max_wait.as_ref(), Duration::ZERO)?,
-        };
-        let assignment = self.broker.group_heartbeat(ctx, heartbeat).await?;
-        Ok(v1::HeartbeatResponse {
-            member_epoch: assignment.epoch,
-            assigned: partitions_to_proto(&assignment.partitions),
-        })
-    }
-
-    async fn commit_offsets(
-        &self,
-        ctx: &RequestContext,
-        request: v1::CommitOffsetsRequest,
-    ) -> Result<v1::CommitOffsetsResponse, ApiError> {
-        let v1::CommitOffsetsRequest { group, member_id, member_epoch: epoch, sequence, offsets } = request;
-        let member =
-            (!member_id.is_empty()).then(|| CommittingMember { member: member_id.into(), epoch, sequence });
-        let offset = |offset: v1::GroupOffset| {
-            Ok(PartitionOffset {
-                target: NamedPartition {
-                    topic: TopicName::new(&offset.topic)?,
-                    topic_id: offset.topic_id,
-                    partition: offset.partition,
-                },
-                offset: checked_offset(offset.offset)?,
-                leader_epoch: -1,
-                metadata: offset.metadata,
-            })
-        };
-        let offsets = offsets.into_iter().map(offset).collect::<Result<Vec<_>, ApiError>>()?;
-        let refused = self.broker.commit_offsets(ctx, &group, member, offsets).await?;
-        let refused = refused.into_iter().map(|(topic, partition, error)| v1::RefusedOffset {
-            topic: topic.to_string(),
-            partition,
-            reason: error.reason.name().to_owned(),
-            message: error.message,
-        });
-        Ok(v1::CommitOffsetsResponse { refused: refused.collect() })
-    }
-
-    async fn fetch_offsets(
-        &self,
-        ctx: &RequestContext,
-        request: &v1::FetchOffsetsRequest,
-    ) -> Result<v1::FetchOffsetsResponse, ApiError> {
-        let partitions = partitions_from_proto(&request.partitions)?;
-        let offsets = self.broker.fetch_offsets(ctx, &request.group, &partitions).await?;
-        let offset = |(target, committed): (TopicPartition, CommittedOffset)| v1::GroupOffset {
-            topic: target.topic.name.to_string(),
-            partition: target.partition,
-            offset: committed.offset.get(),
-            metadata: committed.metadata.map(|metadata| metadata.to_string()).unwrap_or_default(),
-            topic_id: target.topic.id.to_string(),
-        };
-        Ok(v1::FetchOffsetsResponse { offsets: offsets.into_iter().map(offset).collect() })
-    }
-
-    async fn list_groups(&self, ctx: &RequestContext) -> Result<v1::ListGroupsResponse, ApiError> {
-        let groups = self.broker.list_groups(ctx).await?.into_iter().map(|group| v1::GroupSummary {
-            name: group.name.to_string(),
-            state: state(group.members, group.state.is_settled()).into(),
-            members: u32::try_from(group.members).unwrap_or(u32::MAX),
-        });
-        Ok(v1::ListGroupsResponse { groups: groups.collect() })
-    }
-
-    async fn describe_group(
-        &self,
-        ctx: &RequestContext,
-        request: &v1::DescribeGroupRequest,
-    ) -> Result<v1::DescribeGroupResponse, ApiError> {
-        let Some(group) = self.broker.describe_group(ctx, &request.group).await? else {
-            let message = format!("there is no consumer group {:?}", request.group);
-            return Err(ApiError::new(Reason::GroupNotFound, message).with(meta::GROUP, &request.group));
-        };
-        let GroupDescription { assignor, members, positions, .. } = group;
-        let committed = positions.iter().map(|position| (position.target.clone(), position.lag_from));
-        let lags = self.broker.partition_lags(committed.collect()).await;
-        Ok(v1::DescribeGroupResponse {
-            state: state(members.len(), group.state.is_settled()).into(),
-            assignor: assignor.to_string(),
-            members: members.into_iter().map(member).collect(),
-            positions: positions.into_iter().zip(lags).map(position).collect(),
-        })
-    }
-}
-
 #[tonic::async_trait]
+#[deny(clippy::missing_trait_methods)]
 impl GroupService for GroupApi {
-    async fn heartbeat(
-        &self,
-        request: Request<v1::HeartbeatRequest>,
-    ) -> Result<Response<v1::HeartbeatResponse>, Status> {
-        let ctx = context(&request)?;
+    async fn heartbeat(&self, request: Request<v1::HeartbeatRequest>) -> Answer<v1::HeartbeatResponse> {
         let connection = request.extensions().get::<ConnectInfo>();
         let client_host = connection.map(|info| info.caller.addr().ip().to_string()).unwrap_or_default();
-        respond(&self.broker, GroupApi::heartbeat(self, &ctx, request.into_inner(), client_host).await)
+        handle(&self.broker, request, |ctx, request| async move {
+            let subscription = request.subscription.as_ref();
+            // A member without topics would wait for partitions forever. Kafka's clients may do so, but do not call this.
+            if subscription.is_some_and(|subscription| subscription.topics.is_empty()) {
+                return Err(invalid("subscription.topics", "a member needs at least one topic"));
+            }
+            let assignor = match subscription.map_or("", |subscription| &subscription.assignor) {
+                "" => None,
+                name => Some(name.parse().map_err(|error| invalid("subscription.assignor", error))?),
+            };
+            let session_timeout = subscription.and_then(|subscription| subscription.session_timeout.as_ref());
+            let rebalance_timeout =
+                subscription.and_then(|subscription| subscription.rebalance_timeout.as_ref());
+            let heartbeat = MemberHeartbeat {
+                group: request.group,
+                member: request.member_id,
+                instance: Some(request.instance_id).filter(|instance| !instance.is_empty()),
+                epoch: request.member_epoch,
+                topics: subscription.map(|subscription| topic_names(&subscription.topics)).transpose()?,
+                pattern: None,
+                assignor,
+                session_timeout: duration("subscription.session_timeout", session_timeout, SESSION_TIMEOUT)?,
+                rebalance_timeout: duration(
+                    "subscription.rebalance_timeout",
+                    rebalance_timeout,
+                    REBALANCE_TIMEOUT,
+                )?,
+                client_id: subscription
+                    .map(|subscription| subscription.client_id.clone())
+                    .unwrap_or_default(),
+                client_host,
+                owned: Some(partitions_from_proto(&request.owned)?),
+                wait: duration("max_wait", request.max_wait.as_ref(), Duration::ZERO)?,
+            };
+            let assignment = self.broker.group_heartbeat(&ctx, heartbeat).await?;
+            Ok(v1::HeartbeatResponse {
+                member_epoch: assignment.epoch,
+                assigned: partitions_to_proto(&assignment.partitions),
+            })
+        })
+        .await
     }
 
-    async fn leave_group(
-        &self,
-        request: Request<v1::LeaveGroupRequest>,
-    ) -> Result<Response<v1::LeaveGroupResponse>, Status> {
-        let ctx = context(&request)?;
-        let v1::LeaveGroupRequest { group, member_id, keep_assignment } = request.into_inner();
-        // A member has a new id each time it joins, even a static one.
-        let options = LeaveOptions { keep_assignment, may_return: false };
-        let left = self.broker.leave_group(&ctx, &group, &member_id, options).await;
-        respond(&self.broker, left.map(|()| v1::LeaveGroupResponse {}))
+    async fn leave_group(&self, request: Request<v1::LeaveGroupRequest>) -> Answer<v1::LeaveGroupResponse> {
+        handle(&self.broker, request, |ctx, request| async move {
+            // A member has a new id each time it joins, even a static one.
+            let options = LeaveOptions { keep_assignment: request.keep_assignment, may_return: false };
+            self.broker.leave_group(&ctx, &request.group, &request.member_id, options).await?;
+            Ok(v1::LeaveGroupResponse {})
+        })
+        .await
     }
 
     async fn commit_offsets(
         &self,
         request: Request<v1::CommitOffsetsRequest>,
-    ) -> Result<Response<v1::CommitOffsetsResponse>, Status> {
-        let ctx = context(&request)?;
-        respond(&self.broker, GroupApi::commit_offsets(self, &ctx, request.into_inner()).await)
+    ) -> Answer<v1::CommitOffsetsResponse> {
+        handle(&self.broker, request, |ctx, request| async move {
+            let v1::CommitOffsetsRequest { group, member_id, member_epoch: epoch, sequence, offsets } =
+                request;
+            let member = (!member_id.is_empty()).then(|| CommittingMember {
+                member: member_id.into(),
+                epoch,
+                sequence,
+            });
+            let offset = |offset: v1::GroupOffset| {
+                Ok(PartitionOffset {
+                    target: NamedPartition {
+                        topic: TopicName::new(&offset.topic)?,
+                        topic_id: offset.topic_id,
+                        partition: offset.partition,
+                    },
+                    offset: checked_offset(offset.offset)?,
+                    leader_epoch: -1,
+                    metadata: offset.metadata,
+                })
+            };
+            let offsets = offsets.into_iter().map(offset).collect::<Result<Vec<_>, ApiError>>()?;
+            let refused = self.broker.commit_offsets(&ctx, &group, member, offsets).await?;
+            let refused = refused.into_iter().map(|(topic, partition, error)| v1::RefusedOffset {
+                topic: topic.to_string(),
+                partition,
+                reason: error.reason.name().to_owned(),
+                message: error.message,
+            });
+            Ok(v1::CommitOffsetsResponse { refused: refused.collect() })
+        })
+        .await
     }
 
     async fn fetch_offsets(
         &self,
         request: Request<v1::FetchOffsetsRequest>,
-    ) -> Result<Response<v1::FetchOffsetsResponse>, Status> {
-        let ctx = context(&request)?;
-        respond(&self.broker, GroupApi::fetch_offsets(self, &ctx, request.get_ref()).await)
+    ) -> Answer<v1::FetchOffsetsResponse> {
+        handle(&self.broker, request, |ctx, request| async move {
+            let partitions = partitions_from_proto(&request.partitions)?;
+            let offsets = self.broker.fetch_offsets(&ctx, &request.group, &partitions).await?;
+            let offset = |(target, committed): (TopicPartition, CommittedOffset)| v1::GroupOffset {
+                topic: target.topic.name.to_string(),
+                partition: target.partition,
+                offset: committed.offset.get(),
+                metadata: committed.metadata.map(|metadata| metadata.to_string()).unwrap_or_default(),
+                topic_id: target.topic.id.to_string(),
+            };
+            Ok(v1::FetchOffsetsResponse { offsets: offsets.into_iter().map(offset).collect() })
+        })
+        .await
     }
 
-    async fn list_groups(
-        &self,
-        request: Request<v1::ListGroupsRequest>,
-    ) -> Result<Response<v1::ListGroupsResponse>, Status> {
-        let ctx = context(&request)?;
-        respond(&self.broker, GroupApi::list_groups(self, &ctx).await)
+    async fn list_groups(&self, request: Request<v1::ListGroupsRequest>) -> Answer<v1::ListGroupsResponse> {
+        handle(&self.broker, request, |ctx, _| async move {
+            let groups = self.broker.list_groups(&ctx).await?.into_iter().map(|group| v1::GroupSummary {
+                name: group.name.to_string(),
+                state: state(group.members, group.state.is_settled()).into(),
+                members: u32::try_from(group.members).unwrap_or(u32::MAX),
+            });
+            Ok(v1::ListGroupsResponse { groups: groups.collect() })
+        })
+        .await
     }
 
     async fn describe_group(
         &self,
         request: Request<v1::DescribeGroupRequest>,
-    ) -> Result<Response<v1::DescribeGroupResponse>, Status> {
-        let ctx = context(&request)?;
-        respond(&self.broker, GroupApi::describe_group(self, &ctx, request.get_ref()).await)
+    ) -> Answer<v1::DescribeGroupResponse> {
+        handle(&self.broker, request, |ctx, request| async move {
+            let Some(group) = self.broker.describe_group(&ctx, &request.group).await? else {
+                let message = format!("there is no consumer group {:?}", request.group);
+                return Err(ApiError::new(Reason::GroupNotFound, message).with(meta::GROUP, &request.group));
+            };
+            let GroupDescription { assignor, members, positions, .. } = group;
+            let committed = positions.iter().map(|position| (position.target.clone(), position.lag_from));
+            let lags = self.broker.partition_lags(committed.collect()).await;
+            Ok(v1::DescribeGroupResponse {
+                state: state(members.len(), group.state.is_settled()).into(),
+                assignor: assignor.to_string(),
+                members: members.into_iter().map(member).collect(),
+                positions: positions.into_iter().zip(lags).map(position).collect(),
+            })
+        })
+        .await
     }
 
     async fn delete_offsets(
         &self,
         request: Request<v1::DeleteOffsetsRequest>,
-    ) -> Result<Response<v1::DeleteOffsetsResponse>, Status> {
-        let ctx = context(&request)?;
-        let v1::DeleteOffsetsRequest { group, partitions } = request.into_inner();
-        let deleted = async {
-            self.broker.delete_offsets(&ctx, &group, &partitions_from_proto(&partitions)?).await?;
+    ) -> Answer<v1::DeleteOffsetsResponse> {
+        handle(&self.broker, request, |ctx, request| async move {
+            let partitions = partitions_from_proto(&request.partitions)?;
+            self.broker.delete_offsets(&ctx, &request.group, &partitions).await?;
             Ok(v1::DeleteOffsetsResponse {})
-        };
-        respond(&self.broker, deleted.await)
+        })
+        .await
     }
 
     async fn delete_group(
         &self,
         request: Request<v1::DeleteGroupRequest>,
-    ) -> Result<Response<v1::DeleteGroupResponse>, Status> {
-        let ctx = context(&request)?;
-        let deleted = self.broker.delete_group(&ctx, &request.get_ref().group).await;
-        respond(&self.broker, deleted.map(|()| v1::DeleteGroupResponse {}))
+    ) -> Answer<v1::DeleteGroupResponse> {
+        handle(&self.broker, request, |ctx, request| async move {
+            self.broker.delete_group(&ctx, &request.group).await?;
+            Ok(v1::DeleteGroupResponse {})
+        })
+        .await
     }
 }
 

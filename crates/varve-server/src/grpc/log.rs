@@ -3,12 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::StreamExt;
-use futures::stream::BoxStream;
-use tonic::{Request, Response, Status, Streaming};
+use futures::{StreamExt, stream};
+use tonic::codegen::BoxStream;
+use tonic::{Request, Response, Streaming};
 use varve_api::limits::{CONSUME_HEARTBEAT_MS_MAX, CONSUME_HEARTBEAT_MS_MIN, CONSUME_WAIT_MS_MAX};
 use varve_api::prost_types;
-use varve_api::status::to_status;
 use varve_api::time::duration_from_proto;
 use varve_api::v1;
 use varve_api::v1::log_service_server::LogService;
@@ -20,7 +19,7 @@ use varve_types::ApiError;
 
 use super::admission::{MessagePermits, ResponseMemory, budget_of, response_budget_of};
 use super::convert::{
-    consistency_from_proto, consume_response, context, fetch_request, respond, status, to_proto_time,
+    Answer, consistency_from_proto, consume_response, context, fetch_request, handle, status, to_proto_time,
 };
 use super::produce::{BatchAnswer, produce_request, produce_response, serve_stream};
 use crate::security::ConnectInfo;
@@ -64,7 +63,7 @@ impl LogApi {
         request: v1::ConsumeStreamRequest,
         budget: ClientBudget,
         memory: ResponseMemory,
-    ) -> Result<BoxStream<'static, Result<v1::ConsumeStreamResponse, ApiError>>, ApiError> {
+    ) -> Result<stream::BoxStream<'static, Result<v1::ConsumeStreamResponse, ApiError>>, ApiError> {
         ctx.authorize(Action::Consume, request.read.as_ref().map_or("", |read| &read.topic)).await?;
         let read = request.read.ok_or_else(|| invalid("read", "it is missing"))?;
         let heartbeat = heartbeat(request.heartbeat_interval.as_ref())?;
@@ -84,48 +83,24 @@ impl LogApi {
         });
         Ok(responses.boxed())
     }
-
-    async fn tail(
-        &self,
-        ctx: &RequestContext,
-        request: v1::GetTailRequest,
-    ) -> Result<v1::GetTailResponse, ApiError> {
-        ctx.authorize(Action::Describe, &request.topic).await?;
-        let topic = self.broker.topics.get(&request.topic).await?;
-        let target = topic.partition(request.partition)?;
-        let tail = self.broker.tail(ctx, &target, consistency_from_proto(request.consistency)?).await?;
-        Ok(v1::GetTailResponse {
-            log_start_offset: tail.log_start_offset.get(),
-            high_watermark: tail.high_watermark.get(),
-            term: tail.term.get(),
-            log_start_time: tail.log_start_time.map(to_proto_time),
-            last_append_time: tail.last_append_time.map(to_proto_time),
-        })
-    }
 }
 
 #[tonic::async_trait]
+#[deny(clippy::missing_trait_methods)]
 impl LogService for LogApi {
-    type ProduceStreamStream = BoxStream<'static, Result<v1::ProduceStreamResponse, Status>>;
-    type ConsumeStreamStream = BoxStream<'static, Result<v1::ConsumeStreamResponse, Status>>;
-
-    async fn produce(
-        &self,
-        request: Request<v1::ProduceRequest>,
-    ) -> Result<Response<v1::ProduceResponse>, Status> {
-        let ctx = context(&request)?;
-        let produced = async {
-            let (target, produce) = produce_request(&self.broker, &ctx, request.into_inner()).await?;
+    async fn produce(&self, request: Request<v1::ProduceRequest>) -> Answer<v1::ProduceResponse> {
+        handle(&self.broker, request, |ctx, request| async move {
+            let (target, produce) = produce_request(&self.broker, &ctx, request).await?;
             let produced = self.broker.produce(&ctx, &target, produce).await?;
             Ok(produce_response(target.partition, produced))
-        };
-        respond(&self.broker, produced.await)
+        })
+        .await
     }
 
     async fn produce_stream(
         &self,
         request: Request<Streaming<v1::ProduceStreamRequest>>,
-    ) -> Result<Response<Self::ProduceStreamStream>, Status> {
+    ) -> Answer<BoxStream<v1::ProduceStreamResponse>> {
         let ctx = context(&request)?;
         let permits = request.extensions().get::<MessagePermits>().cloned().unwrap_or_default();
         let expiry = request.extensions().get::<ConnectInfo>().map(|info| info.expiry).unwrap_or_default();
@@ -147,10 +122,7 @@ impl LogService for LogApi {
         Ok(Response::new(responses.boxed()))
     }
 
-    async fn consume(
-        &self,
-        request: Request<v1::ConsumeRequest>,
-    ) -> Result<Response<v1::ConsumeResponse>, Status> {
+    async fn consume(&self, request: Request<v1::ConsumeRequest>) -> Answer<v1::ConsumeResponse> {
         let ctx = context(&request)?;
         let budget = response_budget_of(&self.broker.consume_budget, request.extensions());
         let consumed = LogApi::consume(self, &ctx, request.into_inner(), &budget).await;
@@ -160,7 +132,7 @@ impl LogService for LogApi {
     async fn consume_stream(
         &self,
         request: Request<v1::ConsumeStreamRequest>,
-    ) -> Result<Response<Self::ConsumeStreamStream>, Status> {
+    ) -> Answer<BoxStream<v1::ConsumeStreamResponse>> {
         let ctx = context(&request)?;
         let budget = budget_of(&self.broker.consume_budget, request.extensions());
         let memory = ResponseMemory::default();
@@ -174,24 +146,34 @@ impl LogService for LogApi {
         Ok(response)
     }
 
-    async fn get_tail(
-        &self,
-        request: Request<v1::GetTailRequest>,
-    ) -> Result<Response<v1::GetTailResponse>, Status> {
-        let ctx = context(&request)?;
-        respond(&self.broker, self.tail(&ctx, request.into_inner()).await)
+    async fn get_tail(&self, request: Request<v1::GetTailRequest>) -> Answer<v1::GetTailResponse> {
+        handle(&self.broker, request, |ctx, request| async move {
+            ctx.authorize(Action::Describe, &request.topic).await?;
+            let topic = self.broker.topics.get(&request.topic).await?;
+            let target = topic.partition(request.partition)?;
+            let tail = self.broker.tail(&ctx, &target, consistency_from_proto(request.consistency)?).await?;
+            Ok(v1::GetTailResponse {
+                log_start_offset: tail.log_start_offset.get(),
+                high_watermark: tail.high_watermark.get(),
+                term: tail.term.get(),
+                log_start_time: tail.log_start_time.map(to_proto_time),
+                last_append_time: tail.last_append_time.map(to_proto_time),
+            })
+        })
+        .await
     }
 
     async fn init_producer(
         &self,
         request: Request<v1::InitProducerRequest>,
-    ) -> Result<Response<v1::InitProducerResponse>, Status> {
-        let ctx = context(&request)?;
-        let v1::InitProducerRequest { name, owner } = request.into_inner();
-        let identity = self.broker.producer_ids.init(&ctx, &name, &owner).await.map_err(to_status)?;
-        let producer_id = identity.id.get();
-        let producer_epoch = identity.epoch.get().into();
-        Ok(Response::new(v1::InitProducerResponse { producer_id, producer_epoch }))
+    ) -> Answer<v1::InitProducerResponse> {
+        handle(&self.broker, request, |ctx, request| async move {
+            let identity = self.broker.producer_ids.init(&ctx, &request.name, &request.owner).await?;
+            let producer_id = identity.id.get();
+            let producer_epoch = identity.epoch.get().into();
+            Ok(v1::InitProducerResponse { producer_id, producer_epoch })
+        })
+        .await
     }
 }
 

@@ -9,6 +9,9 @@
 //!   requests for it.
 //! - `server`: serves connections.
 //! - `client`: requests to nodes without a peer connection.
+//!
+//! The generated traits of the services have default methods. The lint `missing_trait_methods` on each service reports
+//! an RPC without a handler.
 
 mod admission;
 mod book;

@@ -10,6 +10,7 @@ use tonic::body::Body;
 use tonic::codegen::Service;
 use tonic::codegen::http::{Request, Response};
 use tonic::server::NamedService;
+use varve_authz::rpc_rule;
 
 pub(crate) type ResponseFuture = BoxFuture<'static, Result<Response<Body>, Infallible>>;
 
@@ -36,13 +37,31 @@ impl Services {
     }
 
     /// The service that a request names. The path of the request is `/<service>/<method>`.
+    ///
+    /// Returns `None` for an RPC that has no declared permission, even if its service implements it.
     pub(crate) fn find(&self, request: &Request<Body>) -> Option<&Handler> {
-        self.0.get(request.uri().path().split('/').nth(1)?)
+        let path = request.uri().path();
+        self.0.get(path.split('/').nth(1)?).filter(|_| rpc_rule(path).is_some())
     }
 }
 
 impl fmt::Debug for Services {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_set().entries(self.0.keys()).finish()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rpc_without_a_declared_permission_reaches_no_service() {
+        let handler: Handler = Arc::new(|_| Box::pin(std::future::pending()));
+        let services = Services(BTreeMap::from([("varve.v1.LogService", handler)]));
+        let is_found =
+            |path: &str| services.find(&Request::post(path).body(Body::empty()).unwrap()).is_some();
+        assert!(is_found("/varve.v1.LogService/Produce"));
+        assert!(!is_found("/varve.v1.LogService/Undeclared"));
     }
 }

@@ -12,7 +12,7 @@ use futures::future::try_join_all;
 use futures::{StreamExt, stream};
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
-use varve_api::v1::{Server, ServerState};
+use varve_api::v1::{self, Server, ServerState};
 use varve_client::types::NodeId;
 use varve_types::{Reason, TopicName};
 
@@ -655,11 +655,11 @@ async fn recover(args: RecoverArgs, verbosity: Verbosity) -> Result<(), Failure>
 async fn decommission(args: DecommissionArgs, verbosity: Verbosity) -> Result<(), Failure> {
     let connection = Connection::open(&args.connect).await?;
     let server = args.node.find(&connection).await?;
-    let id = NodeId::new(server.id);
+    let id = server.id;
     let label = server_label(&server);
     let action = if args.cancel { "cancel the decommission of" } else { "decommission" };
-    let response = connection.client.unstable().decommission(id, args.cancel).await;
-    let response = response.map_err(|error| connection.failure(format!("{action} {label}"), &error))?;
+    let request = v1::DecommissionServerRequest { id, cancel: args.cancel };
+    let response = connection.call(format!("{action} {label}"), request).await?.server.unwrap_or_default();
     if args.cancel {
         verbosity.status(&format!("canceled the decommission of {label}"));
         return Ok(());
@@ -712,8 +712,7 @@ async fn wait_until_removed(
 async fn readmit(args: ReadmitArgs, verbosity: Verbosity) -> Result<(), Failure> {
     let connection = Connection::open(&args.connect).await?;
     let name = &args.name;
-    let readmitted = connection.client.admin().readmit(name).await;
-    readmitted.map_err(|error| connection.failure(format!("readmit {name}"), &error))?;
+    connection.call(format!("readmit {name}"), v1::ReadmitServerRequest { name: name.clone() }).await?;
     verbosity.status(&format!("{name} can join the cluster again, with an empty data directory"));
     Ok(())
 }

@@ -121,7 +121,7 @@ pub(crate) fn servers() -> ArgValueCandidates {
 pub(crate) fn users() -> ArgValueCandidates {
     ArgValueCandidates::new(|| {
         names(async |client| {
-            Ok(client.unstable().list_users().await?.into_iter().map(|user| user.name).collect())
+            Ok(client.admin().list_users().await?.into_iter().map(|user| user.name).collect())
         })
     })
 }

@@ -4,6 +4,7 @@ use std::fmt::Display;
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
+use varve_api::Rpc;
 use varve_api::v1::{Server, Topic};
 use varve_client::unstable::UnstableOptions;
 use varve_client::{Client, ClientBuilder, ClientError};
@@ -121,6 +122,18 @@ impl Connection {
     pub(crate) fn explain_empty(&self, what: &str) -> String {
         let visible = if self.is_encrypted() { " that you are allowed to see" } else { "" };
         format!("there are no {what}{visible}")
+    }
+
+    /// Sends a request to the cluster. `action` completes the sentence "cannot ...".
+    ///
+    /// # Errors
+    /// If the request fails.
+    pub(crate) async fn call<R: Rpc>(
+        &self,
+        action: impl Display,
+        request: R,
+    ) -> Result<R::Response, Failure> {
+        self.client.unstable().call(request).await.map_err(|error| self.failure(action, &error))
     }
 
     /// Converts an error of the client. `action` completes the sentence "cannot ...".

@@ -210,8 +210,9 @@ async fn delete_offsets(
         let topics = positions.iter().map(|position| position.topic.as_str());
         return Err(Failure::new(Exit::NotFound, message).did_you_mean(topic.as_str(), topics));
     }
-    let partitions = v1::TopicPartitions { topic: topic.to_string(), partitions, topic_id: String::new() };
-    if let Err(error) = connection.client.unstable().delete_group_offsets(group, vec![partitions]).await {
+    if let Err(error) =
+        connection.client.admin().delete_group_offsets(group, topic.as_str(), &partitions).await
+    {
         return Err(failure(connection, "delete offsets of", group, &error).await);
     }
     verbosity.status(&format!("deleted the offsets of topic {topic} in consumer group {group}"));

@@ -136,8 +136,7 @@ async fn create(args: CreateArgs, verbosity: Verbosity) -> Result<(), Failure> {
 
 async fn list(args: ListArgs) -> Result<(), Failure> {
     let connection = Connection::open(&args.connect).await?;
-    let users = connection.client.unstable().list_users().await;
-    let users = users.map_err(|error| connection.failure("list users", &error))?;
+    let users = connection.call("list users", v1::ListUsersRequest {}).await?.users;
     let rows: Vec<UserRow> = users.iter().map(UserRow::new).collect();
     let mut out = Output::new();
     match args.output {
@@ -168,7 +167,7 @@ async fn delete_failure(connection: &Connection, user: &str, error: &ClientError
     if error.reason() != Some(Reason::UserNotFound) {
         return failure;
     }
-    let users = connection.client.unstable().list_users().await.unwrap_or_default();
+    let users = connection.client.admin().list_users().await.unwrap_or_default();
     failure.did_you_mean(user, users.iter().map(|user| user.name.as_str()))
 }
 

@@ -1,8 +1,8 @@
-use std::pin::Pin;
 use std::time::Duration;
 
-use futures::{Stream, StreamExt};
+use futures::StreamExt;
 use tokio::time::timeout;
+use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status};
 use varve_api::headers::{FORWARD, FORWARD_NEVER};
 use varve_api::limits::WATCH_HEARTBEAT_MS;
@@ -22,8 +22,6 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[tonic::async_trait]
 impl ClusterService for Node {
-    type WatchServersStream = Pin<Box<dyn Stream<Item = Result<v1::WatchServersResponse, Status>> + Send>>;
-
     async fn get_servers(
         &self,
         _: Request<v1::GetServersRequest>,
@@ -37,7 +35,7 @@ impl ClusterService for Node {
     async fn watch_servers(
         &self,
         _: Request<v1::WatchServersRequest>,
-    ) -> Result<Response<Self::WatchServersStream>, Status> {
+    ) -> Result<Response<BoxStream<v1::WatchServersResponse>>, Status> {
         self.shared.count("watch_servers");
         let shared = self.shared.clone();
         let id = self.id;
@@ -82,13 +80,6 @@ impl ClusterService for Node {
         Ok(Response::new(v1::InitClusterResponse { cluster_id: state.cluster_id.into() }))
     }
 
-    async fn join_cluster(
-        &self,
-        _: Request<v1::JoinClusterRequest>,
-    ) -> Result<Response<v1::JoinClusterResponse>, Status> {
-        Err(Status::unimplemented("not supported by the fake"))
-    }
-
     async fn transfer_leadership(
         &self,
         request: Request<v1::TransferLeadershipRequest>,
@@ -107,13 +98,6 @@ impl ClusterService for Node {
         Ok(Response::new(v1::TransferLeadershipResponse { leader }))
     }
 
-    async fn recover_controller(
-        &self,
-        _: Request<v1::RecoverControllerRequest>,
-    ) -> Result<Response<v1::RecoverControllerResponse>, Status> {
-        Err(Status::unimplemented("not supported by the fake"))
-    }
-
     async fn decommission_server(
         &self,
         request: Request<v1::DecommissionServerRequest>,
@@ -128,20 +112,6 @@ impl ClusterService for Node {
             false => v1::ServerState::Draining,
         });
         Ok(Response::new(v1::DecommissionServerResponse { server: Some(server.clone()) }))
-    }
-
-    async fn readmit_server(
-        &self,
-        _: Request<v1::ReadmitServerRequest>,
-    ) -> Result<Response<v1::ReadmitServerResponse>, Status> {
-        Err(Status::unimplemented("not supported by the fake"))
-    }
-
-    async fn maintain_server(
-        &self,
-        _: Request<v1::MaintainServerRequest>,
-    ) -> Result<Response<v1::MaintainServerResponse>, Status> {
-        Err(Status::unimplemented("not supported by the fake"))
     }
 
     async fn create_topic(
@@ -200,48 +170,6 @@ impl ClusterService for Node {
         let partitions = (0..state.partitions.len()).map(partition).collect();
         let topic = v1::Topic { name, partitions, id: state.topic_id().to_string(), ..Default::default() };
         Ok(Response::new(v1::DescribeTopicResponse { topic: Some(topic) }))
-    }
-
-    async fn alter_topic(
-        &self,
-        _: Request<v1::AlterTopicRequest>,
-    ) -> Result<Response<v1::AlterTopicResponse>, Status> {
-        Err(Status::unimplemented("not supported by the fake"))
-    }
-
-    async fn delete_topic(
-        &self,
-        _: Request<v1::DeleteTopicRequest>,
-    ) -> Result<Response<v1::DeleteTopicResponse>, Status> {
-        Err(Status::unimplemented("not supported by the fake"))
-    }
-
-    async fn create_user(
-        &self,
-        _: Request<v1::CreateUserRequest>,
-    ) -> Result<Response<v1::CreateUserResponse>, Status> {
-        Err(Status::unimplemented("not supported by the fake"))
-    }
-
-    async fn list_users(
-        &self,
-        _: Request<v1::ListUsersRequest>,
-    ) -> Result<Response<v1::ListUsersResponse>, Status> {
-        Err(Status::unimplemented("not supported by the fake"))
-    }
-
-    async fn delete_user(
-        &self,
-        _: Request<v1::DeleteUserRequest>,
-    ) -> Result<Response<v1::DeleteUserResponse>, Status> {
-        Err(Status::unimplemented("not supported by the fake"))
-    }
-
-    async fn check_access(
-        &self,
-        _: Request<v1::CheckAccessRequest>,
-    ) -> Result<Response<v1::CheckAccessResponse>, Status> {
-        Err(Status::unimplemented("not supported by the fake"))
     }
 
     async fn trim_topic(

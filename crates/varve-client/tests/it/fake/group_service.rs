@@ -68,32 +68,4 @@ impl GroupService for Node {
         }
         Ok(Response::new(v1::FetchOffsetsResponse::default()))
     }
-
-    async fn list_groups(
-        &self,
-        _: Request<v1::ListGroupsRequest>,
-    ) -> Result<Response<v1::ListGroupsResponse>, Status> {
-        Err(Status::unimplemented("not supported by the fake"))
-    }
-
-    async fn describe_group(
-        &self,
-        _: Request<v1::DescribeGroupRequest>,
-    ) -> Result<Response<v1::DescribeGroupResponse>, Status> {
-        Err(Status::unimplemented("not supported by the fake"))
-    }
-
-    async fn delete_offsets(
-        &self,
-        _: Request<v1::DeleteOffsetsRequest>,
-    ) -> Result<Response<v1::DeleteOffsetsResponse>, Status> {
-        Err(Status::unimplemented("not supported by the fake"))
-    }
-
-    async fn delete_group(
-        &self,
-        _: Request<v1::DeleteGroupRequest>,
-    ) -> Result<Response<v1::DeleteGroupResponse>, Status> {
-        Err(Status::unimplemented("not supported by the fake"))
-    }
 }

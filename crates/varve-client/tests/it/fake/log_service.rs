@@ -1,8 +1,6 @@
-use std::pin::Pin;
-
-use futures::Stream;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
+use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status, Streaming};
 use varve_api::status::to_status;
 use varve_api::time::duration_from_proto;
@@ -13,13 +11,8 @@ use varve_types::{ApiError, Reason};
 use super::node::Node;
 use crate::faults::ProduceFault;
 
-type BoxStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
-
 #[tonic::async_trait]
 impl LogService for Node {
-    type ProduceStreamStream = BoxStream<v1::ProduceStreamResponse>;
-    type ConsumeStreamStream = BoxStream<v1::ConsumeStreamResponse>;
-
     async fn produce(
         &self,
         request: Request<v1::ProduceRequest>,
@@ -38,7 +31,7 @@ impl LogService for Node {
     async fn produce_stream(
         &self,
         request: Request<Streaming<v1::ProduceStreamRequest>>,
-    ) -> Result<Response<Self::ProduceStreamStream>, Status> {
+    ) -> Result<Response<BoxStream<v1::ProduceStreamResponse>>, Status> {
         self.shared.count("produce_stream");
         self.check_forward("produce_stream", &request);
         let (sender, receiver) = mpsc::channel(64);
@@ -64,7 +57,7 @@ impl LogService for Node {
     async fn consume_stream(
         &self,
         request: Request<v1::ConsumeStreamRequest>,
-    ) -> Result<Response<Self::ConsumeStreamStream>, Status> {
+    ) -> Result<Response<BoxStream<v1::ConsumeStreamResponse>>, Status> {
         self.shared.count("consume_stream");
         self.check_forward("consume_stream", &request);
         self.shared.state().readers.push(self.id);
