@@ -77,6 +77,7 @@ pub const RPCS: &[RpcRule] = &[
     allowed("varve.v1.ClusterService/InitCluster", Action::Admin, RpcObject::Cluster).long_lived(),
     rpc("varve.v1.ClusterService/JoinCluster", Requirement::Peer),
     allowed("varve.v1.ClusterService/TransferLeadership", Action::Admin, RpcObject::Cluster),
+    allowed("varve.v1.ClusterService/RecoverPartition", Action::Admin, RpcObject::Cluster),
     allowed("varve.v1.ClusterService/RecoverController", Action::Admin, RpcObject::Cluster).long_lived(),
     allowed("varve.v1.ClusterService/DecommissionServer", Action::Admin, RpcObject::Cluster),
     allowed("varve.v1.ClusterService/ReadmitServer", Action::Admin, RpcObject::Cluster),

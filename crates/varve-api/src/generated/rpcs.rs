@@ -44,6 +44,11 @@ impl Rpc for v1::TransferLeadershipRequest {
     const IS_IDEMPOTENT: bool = false;
     type Response = v1::TransferLeadershipResponse;
 }
+impl Rpc for v1::RecoverPartitionRequest {
+    const PATH: &'static str = "/varve.v1.ClusterService/RecoverPartition";
+    const IS_IDEMPOTENT: bool = true;
+    type Response = v1::RecoverPartitionResponse;
+}
 impl Rpc for v1::RecoverControllerRequest {
     const PATH: &'static str = "/varve.v1.ClusterService/RecoverController";
     const IS_IDEMPOTENT: bool = false;

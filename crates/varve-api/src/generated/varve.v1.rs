@@ -1500,19 +1500,35 @@ pub struct TransferLeadershipRequest {
     /// Node id of the new leader; absent for any replica that is up to date.
     #[prost(uint64, optional, tag = "3")]
     pub to: ::core::option::Option<u64>,
-    /// Let a partition that has lost the majority of its replicas for good continue
-    /// with one of them alone: that on `to`, or the newest intact one. Records that
-    /// only other replicas have are lost. The cluster then creates new copies.
-    #[prost(bool, tag = "4")]
-    pub accept_data_loss: bool,
-    /// With accept_data_loss: if no replica is intact, create the partition anew
-    /// without records. Offsets start at 0 again.
-    #[prost(bool, tag = "5")]
-    pub recreate: bool,
 }
 /// TransferLeadershipResponse contains the new leader.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TransferLeadershipResponse {
+    /// Node id.
+    #[prost(uint64, tag = "1")]
+    pub leader: u64,
+}
+/// RecoverPartitionRequest selects a partition and the replica that continues.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RecoverPartitionRequest {
+    /// Topic.
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    /// Partition, from 0.
+    #[prost(uint32, tag = "2")]
+    pub partition: u32,
+    /// Node id of the server whose replica continues; absent for the newest intact
+    /// replica.
+    #[prost(uint64, optional, tag = "3")]
+    pub to: ::core::option::Option<u64>,
+    /// If no replica is intact, start the partition again without records. Offsets
+    /// start at 0 again.
+    #[prost(bool, tag = "4")]
+    pub recreate: bool,
+}
+/// RecoverPartitionResponse contains the new leader.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RecoverPartitionResponse {
     /// Node id.
     #[prost(uint64, tag = "1")]
     pub leader: u64,
@@ -2239,6 +2255,37 @@ pub mod cluster_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
+        /// RecoverPartition lets a partition that has lost the majority of its replicas
+        /// for good continue with one of them alone, and waits for the new leader.
+        /// Records that only other replicas have are lost; this cannot be undone. The
+        /// cluster then creates new copies. Errors: TOPIC_NOT_FOUND,
+        /// PARTITION_NOT_FOUND, NODE_NOT_FOUND, and CHANGE_REFUSED if the partition has
+        /// a leader, the other replicas may still have a majority, or no replica is
+        /// suitable.
+        pub async fn recover_partition(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RecoverPartitionRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RecoverPartitionResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/varve.v1.ClusterService/RecoverPartition",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("varve.v1.ClusterService", "RecoverPartition"));
+            self.inner.unary(req, path, codec).await
+        }
         /// RecoverController lets the controller continue with the answering server
         /// alone, after most of its voters were lost for good. For half a minute, all
         /// other servers must agree, and the lost ones must be silent. The answering
@@ -2707,6 +2754,22 @@ pub mod cluster_service_server {
             request: tonic::Request<super::TransferLeadershipRequest>,
         ) -> std::result::Result<
             tonic::Response<super::TransferLeadershipResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// RecoverPartition lets a partition that has lost the majority of its replicas
+        /// for good continue with one of them alone, and waits for the new leader.
+        /// Records that only other replicas have are lost; this cannot be undone. The
+        /// cluster then creates new copies. Errors: TOPIC_NOT_FOUND,
+        /// PARTITION_NOT_FOUND, NODE_NOT_FOUND, and CHANGE_REFUSED if the partition has
+        /// a leader, the other replicas may still have a majority, or no replica is
+        /// suitable.
+        async fn recover_partition(
+            &self,
+            request: tonic::Request<super::RecoverPartitionRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RecoverPartitionResponse>,
             tonic::Status,
         > {
             Err(tonic::Status::unimplemented("Not yet implemented"))
@@ -3228,6 +3291,52 @@ pub mod cluster_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = TransferLeadershipSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/varve.v1.ClusterService/RecoverPartition" => {
+                    #[allow(non_camel_case_types)]
+                    struct RecoverPartitionSvc<T: ClusterService>(pub Arc<T>);
+                    impl<
+                        T: ClusterService,
+                    > tonic::server::UnaryService<super::RecoverPartitionRequest>
+                    for RecoverPartitionSvc<T> {
+                        type Response = super::RecoverPartitionResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RecoverPartitionRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ClusterService>::recover_partition(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RecoverPartitionSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

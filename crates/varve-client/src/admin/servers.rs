@@ -168,14 +168,9 @@ impl Admin<'_> {
         to: Option<NodeId>,
     ) -> Result<NodeId, ClientError> {
         let topic = TopicName::new(topic)?;
-        let request = v1::TransferLeadershipRequest {
-            topic: topic.to_string(),
-            partition,
-            to: to.map(NodeId::get),
-            ..Default::default()
-        };
-        // Idempotent only if the new leader is given.
-        let transferred = self.transfer(to.is_some(), request).await;
+        let request =
+            v1::TransferLeadershipRequest { topic: topic.to_string(), partition, to: to.map(NodeId::get) };
+        let transferred = self.transfer(request).await;
         self.client.mark_topic_stale(&topic);
         transferred
     }
@@ -195,16 +190,15 @@ impl Admin<'_> {
         recreate: bool,
     ) -> Result<NodeId, ClientError> {
         let topic = TopicName::new(topic)?;
-        let request = v1::TransferLeadershipRequest {
+        let request = v1::RecoverPartitionRequest {
             topic: topic.to_string(),
             partition,
             to: to.map(NodeId::get),
-            accept_data_loss: true,
             recreate,
         };
-        let recovered = self.transfer(true, request).await;
+        let recovered = self.client.call(request).await;
         self.client.mark_topic_stale(&topic);
-        recovered
+        Ok(NodeId::new(recovered?.leader))
     }
 
     /// Transfers the leadership of the controller to `to`, or to any voter that is up to date. Waits for the
@@ -214,14 +208,12 @@ impl Admin<'_> {
     /// `NODE_NOT_FOUND`, `CHANGE_REFUSED` if the server is not a voter of the controller, or as for any call.
     pub async fn transfer_controller(self, to: Option<NodeId>) -> Result<NodeId, ClientError> {
         let request = v1::TransferLeadershipRequest { to: to.map(NodeId::get), ..Default::default() };
-        self.transfer(to.is_some(), request).await
+        self.transfer(request).await
     }
 
-    async fn transfer(
-        self,
-        is_idempotent: bool,
-        request: v1::TransferLeadershipRequest,
-    ) -> Result<NodeId, ClientError> {
+    async fn transfer(self, request: v1::TransferLeadershipRequest) -> Result<NodeId, ClientError> {
+        // Without a given leader, a second request would move the leadership again.
+        let is_idempotent = request.to.is_some();
         let attempts = self.client.attempts(self.client.deadline());
         Ok(NodeId::new(self.client.call_with(attempts, is_idempotent, request).await?.leader))
     }

@@ -104,15 +104,21 @@ impl ClusterService for ClusterApi {
                 topic => Some(self.broker.topics.get_any(topic).await?.partition(request.partition)?),
             };
             let to = request.to.map(NodeId::new);
-            let leader = if request.accept_data_loss {
-                let Some(target) = &target else {
-                    return Err(invalid("accept_data_loss", "choose a partition"));
-                };
-                self.broker.recover_partition(target, to, request.recreate).await?
-            } else {
-                self.broker.transfer_leadership(&ctx, target.as_ref(), to).await?
-            };
+            let leader = self.broker.transfer_leadership(&ctx, target.as_ref(), to).await?;
             Ok(v1::TransferLeadershipResponse { leader: leader.get() })
+        })
+        .await
+    }
+
+    async fn recover_partition(
+        &self,
+        request: Request<v1::RecoverPartitionRequest>,
+    ) -> Answer<v1::RecoverPartitionResponse> {
+        handle(&self.broker, request, |_, request| async move {
+            let target = self.broker.topics.get_any(&request.topic).await?.partition(request.partition)?;
+            let to = request.to.map(NodeId::new);
+            let leader = self.broker.recover_partition(&target, to, request.recreate).await?;
+            Ok(v1::RecoverPartitionResponse { leader: leader.get() })
         })
         .await
     }

@@ -35,16 +35,11 @@ async fn committed(client: &Client) -> Option<u64> {
 /// Lets a partition continue with its newest replica, or without records.
 async fn recover(cluster: &TestCluster, topic: &str, partition: u32, recreate: bool) {
     let mut admin = cluster.any().cluster.clone();
-    let request = v1::TransferLeadershipRequest {
-        topic: topic.to_owned(),
-        partition,
-        accept_data_loss: true,
-        recreate,
-        ..Default::default()
-    };
+    let request =
+        v1::RecoverPartitionRequest { topic: topic.to_owned(), partition, recreate, ..Default::default() };
     // Fails while the replicas are opened.
     let _led = until(async || {
-        let led = admin.transfer_leadership(request.clone()).await;
+        let led = admin.recover_partition(request.clone()).await;
         (led.is_ok(), led)
     })
     .await;

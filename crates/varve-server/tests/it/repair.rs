@@ -331,21 +331,16 @@ async fn damage_two(cluster: &mut TestCluster, replicas: (usize, usize)) {
 }
 
 /// The request to continue with the replica of a node alone.
-fn recovery(cluster: &TestCluster, number: usize) -> v1::TransferLeadershipRequest {
+fn recovery(cluster: &TestCluster, number: usize) -> v1::RecoverPartitionRequest {
     let to = Some(cluster.member(number).id());
-    v1::TransferLeadershipRequest {
-        topic: TOPIC.to_owned(),
-        to,
-        accept_data_loss: true,
-        ..Default::default()
-    }
+    v1::RecoverPartitionRequest { topic: TOPIC.to_owned(), to, ..Default::default() }
 }
 
 async fn recover(cluster: &TestCluster, number: usize) {
     let mut admin = cluster.member(number).cluster.clone();
     // Fails while the controller changes the intended replicas.
     let led = until(async || {
-        let led = admin.transfer_leadership(recovery(cluster, number)).await;
+        let led = admin.recover_partition(recovery(cluster, number)).await;
         (led.is_ok(), led)
     })
     .await;
@@ -360,7 +355,7 @@ async fn one_of_three_replicas_continues_after_the_others_are_damaged() {
     damage_two(&mut cluster, (first, second)).await;
     assert_no_leader(&cluster, sound).await;
     let mut admin = cluster.member(first).cluster.clone();
-    let refused = within(admin.transfer_leadership(recovery(&cluster, second))).await;
+    let refused = within(admin.recover_partition(recovery(&cluster, second))).await;
     let status = refused.expect_err("it is damaged");
     assert_eq!(from_status(&status).reason, Reason::ChangeRefused, "{status}");
     recover(&cluster, sound).await;
@@ -380,17 +375,13 @@ async fn partition_without_an_intact_replica_starts_again_on_request() {
     damage(&cluster.disks[&last]);
     cluster.join(last).await;
     let mut admin = cluster.member(first).cluster.clone();
-    let mut request = v1::TransferLeadershipRequest {
-        topic: TOPIC.to_owned(),
-        accept_data_loss: true,
-        ..Default::default()
-    };
-    let refused = within(admin.transfer_leadership(request.clone())).await;
+    let mut request = v1::RecoverPartitionRequest { topic: TOPIC.to_owned(), ..Default::default() };
+    let refused = within(admin.recover_partition(request.clone())).await;
     let status = refused.expect_err("all replicas are damaged");
     assert_eq!(from_status(&status).reason, Reason::ChangeRefused, "{status}");
     request.recreate = true;
     let _led = until(async || {
-        let led = admin.transfer_leadership(request.clone()).await;
+        let led = admin.recover_partition(request.clone()).await;
         (led.is_ok(), led)
     })
     .await;

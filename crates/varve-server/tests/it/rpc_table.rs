@@ -56,7 +56,7 @@ fn rpcs_with_a_topic_require_a_permission_for_it() {
         let requirement = RPCS.iter().find(|rule| rule.method == call).unwrap().requirement;
         if names_topic {
             let about_it = matches!(requirement, Requirement::Allowed(_, RpcObject::Topic));
-            // A leadership transfer moves load between servers, so it requires a permission for the cluster.
+            // A leadership transfer and a recovery are tasks of operators, so they require a permission for the cluster.
             let moves_leaders = requirement == Requirement::Allowed(Action::Admin, RpcObject::Cluster);
             assert!(about_it || moves_leaders, "{call} has a topic, but requires no permission for it");
         }

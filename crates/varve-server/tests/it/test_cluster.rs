@@ -323,7 +323,7 @@ impl TestCluster {
         let mut cluster = self.any().cluster.clone();
         let to = Some(self.member(number).id());
         let topic = topic.to_owned();
-        let request = v1::TransferLeadershipRequest { topic, partition, to, ..Default::default() };
+        let request = v1::TransferLeadershipRequest { topic, partition, to };
         // Fails while the replica lags behind.
         let _led = until(async || {
             let led = cluster.transfer_leadership(request.clone()).await;
