@@ -297,6 +297,52 @@ pub(crate) fn or_dash<T>(value: Option<T>, format: impl FnOnce(T) -> String) -> 
     value.map_or_else(|| "–".to_owned(), format)
 }
 
+/// A column of a [`table`], with its name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Column {
+    /// Names its row.
+    Name(&'static str),
+    Text(&'static str),
+    /// Aligned to the right.
+    Number(&'static str),
+}
+
+/// A table whose rows become cards on narrow screens. `caption` is a whole `caption` element.
+pub(crate) fn table<const N: usize>(
+    caption: Markup,
+    columns: [Column; N],
+    rows: impl Iterator<Item = [Markup; N]>,
+) -> Markup {
+    html! {
+        table .stack {
+            (caption)
+            thead {
+                tr {
+                    @for column in columns {
+                        @match column {
+                            Column::Name(name) | Column::Text(name) => { th scope="col" { (name) } }
+                            Column::Number(name) => { th scope="col" .number { (name) } }
+                        }
+                    }
+                }
+            }
+            tbody {
+                @for cells in rows {
+                    tr {
+                        @for (column, cell) in columns.into_iter().zip(cells) {
+                            @match column {
+                                Column::Name(_) => { th scope="row" { (cell) } }
+                                Column::Text(name) => { td data-label=(name) { (cell) } }
+                                Column::Number(name) => { td .number data-label=(name) { (cell) } }
+                            }
+                        }
+                    }
+                }
+            }
+        }
+    }
+}
+
 /// A command to copy, with the flags for this cluster. Each word is quoted.
 pub(crate) fn command(console: &Console, words: &[&str]) -> Markup {
     copyable(&command_line(console, words))

@@ -82,6 +82,54 @@ impl Output {
         Self { buffer, is_terminal, has_color: has_color(is_terminal) }
     }
 
+    /// Prints the result of a command, and flushes: `value` as JSON, or else what `text` writes.
+    pub(crate) fn print(
+        mut self,
+        format: Format,
+        value: &impl Serialize,
+        text: impl FnOnce(&mut Self) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        match format {
+            Format::Json => self.json(value)?,
+            Format::Jsonl => self.json_line(value)?,
+            Format::Table | Format::Raw => text(&mut self)?,
+        }
+        self.flush()
+    }
+
+    /// Like [`Output::print`], for a list. [`Format::Jsonl`] prints one line for each row.
+    pub(crate) fn print_list<T: Serialize>(
+        mut self,
+        format: Format,
+        rows: &[T],
+        text: impl FnOnce(&mut Self) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        if format != Format::Jsonl {
+            return self.print(format, &rows, text);
+        }
+        rows.iter().try_for_each(|row| self.json_line(row))?;
+        self.flush()
+    }
+
+    /// Like [`Output::print_list`], with a table as the text. [`Format::Raw`] prints only its first column.
+    pub(crate) fn print_table<T: Serialize, C: IntoIterator<Item = String>>(
+        self,
+        format: Format,
+        rows: &[T],
+        columns: &[Column],
+        cells: impl Fn(&T) -> C,
+    ) -> Result<(), Failure> {
+        self.print_list(format, rows, |out| {
+            if format == Format::Raw {
+                let mut names = rows.iter().filter_map(|row| cells(row).into_iter().next());
+                return names.try_for_each(|name| out.line(&name));
+            }
+            let mut table = Table::new(columns);
+            rows.iter().for_each(|row| table.row(cells(row)));
+            table.write(out)
+        })
+    }
+
     /// Clears the screen, so that the output replaces the previous one. Does nothing if standard output is not a
     /// terminal.
     pub(crate) fn clear_screen(&mut self) -> Result<(), Failure> {

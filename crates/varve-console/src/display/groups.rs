@@ -5,7 +5,7 @@ use std::time::Duration;
 use varve_api::time::duration_from_proto;
 use varve_api::v1;
 
-use crate::display::text::human_duration;
+use crate::display::text::{human_count, human_duration};
 
 /// The state of a consumer group in one word.
 #[must_use]
@@ -56,6 +56,12 @@ impl GroupLag {
     pub fn at_least(&self) -> &'static str {
         if self.is_complete { "" } else { "at least " }
     }
+
+    /// The number of records for a table: `1,234`, or `at least 5`.
+    #[must_use]
+    pub fn records_cell(self) -> String {
+        format!("{}{}", self.at_least(), human_count(self.records))
+    }
 }
 
 /// Records of a partition that are not processed yet; `None` if that is unknown.
@@ -72,10 +78,13 @@ pub fn format_lag(ms: u64) -> String {
     human_duration(lag)
 }
 
-/// The end of a random id, which is enough to tell the members of a group apart. Many clients begin their ids with a
-/// name.
+/// The name of a static member, or else the end of its random id, which is enough to tell the members of a group
+/// apart. Many clients begin their ids with a name.
 #[must_use]
-pub fn short_id(id: &str) -> &str {
+pub fn member_name<'a>(id: &'a str, instance_id: &'a str) -> &'a str {
+    if !instance_id.is_empty() {
+        return instance_id;
+    }
     id.get(id.len().saturating_sub(8)..).unwrap_or(id)
 }
 
@@ -95,8 +104,7 @@ mod tests {
                 lag_records: *lag_records,
                 ..v1::GroupPosition::default()
             };
-            GroupLag::of(&lags.iter().map(position).collect::<Vec<_>>())
-                .map(|lag| format!("{}{}", lag.at_least(), lag.records))
+            GroupLag::of(&lags.iter().map(position).collect::<Vec<_>>()).map(GroupLag::records_cell)
         };
         assert_eq!(of(&[Some(5), Some(7)]).as_deref(), Some("12"));
         assert_eq!(of(&[Some(5), None]).as_deref(), Some("at least 5"));
@@ -109,6 +117,7 @@ mod tests {
 
     #[test]
     fn ids_are_shortened_to_their_end() {
-        assert_eq!((short_id("rdkafka-01234567"), short_id("abc")), ("01234567", "abc"));
+        assert_eq!((member_name("rdkafka-01234567", ""), member_name("abc", "")), ("01234567", "abc"));
+        assert_eq!(member_name("rdkafka-01234567", "static-member"), "static-member");
     }
 }

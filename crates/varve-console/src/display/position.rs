@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+use varve_client::ReadFrom;
+use varve_types::{Offset, Timestamp};
+
 use crate::display::text::parse_duration;
 use crate::display::time::parse_time;
 
@@ -18,6 +21,26 @@ pub enum StartPosition {
     Last(u64),
     /// At the first record appended at or after this time.
     Time(TimePosition),
+}
+
+impl StartPosition {
+    /// Converts the position for the client. `now_ms` is the time to which durations refer.
+    #[must_use]
+    pub fn read_from(self, now_ms: i64) -> ReadFrom {
+        match self {
+            Self::Start => ReadFrom::Start,
+            Self::End => ReadFrom::End,
+            Self::Offset(offset) => ReadFrom::Offset(to_offset(offset)),
+            Self::Last(records) => ReadFrom::Last(records),
+            Self::Time(time) => ReadFrom::Time(Timestamp::new(time.unix_ms(now_ms))),
+        }
+    }
+}
+
+/// Converts an offset that a user has typed. Too large ones become the maximum.
+#[must_use]
+pub fn to_offset(offset: u64) -> Offset {
+    Offset::new(offset.min(Offset::MAX.get()))
 }
 
 /// Where to stop reading a partition.

@@ -55,6 +55,11 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
     }
 }
 
+/// Like [`parse_duration`], and returns milliseconds.
+pub fn parse_ms(text: &str) -> Result<u64, String> {
+    parse_duration(text).map(|duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX))
+}
+
 /// Returns a parser for a number of at least `min`. Its errors say what is expected, unlike those of [`str::parse`].
 pub fn number_from<T>(min: T) -> impl Fn(&str) -> Result<T, String> + Clone
 where

@@ -1,11 +1,12 @@
 //! The page Access: the rights of a client, and the rules that decide.
 
-use maud::{Markup, html};
+use maud::{Markup, Render, html};
 use varve_api::v1::{AccessRule, CheckAccessResponse};
 
 use super::ROWS_MAX;
 use crate::http::{Answer, Console, Fields};
-use crate::view::{Heading, Page, Problem, Severity, Tab, Visible, field, state, url};
+use crate::view::Column::{Name, Number, Text};
+use crate::view::{Heading, Page, Problem, Severity, Tab, Visible, field, state, table, url};
 
 /// What each action allows, as in docs/authorization.md.
 const ACTIONS: [(&str, &str); 8] = [
@@ -86,65 +87,37 @@ fn rights(access: &CheckAccessResponse) -> String {
 }
 
 fn decisions(access: &CheckAccessResponse) -> Markup {
-    html! {
-        section .scroll {
-            table .stack {
-                caption .hidden { "Actions" }
-                thead {
-                    tr {
-                        th scope="col" { "Action" }
-                        th scope="col" { "Permits" }
-                        th scope="col" { "Decision" }
-                        th scope="col" { "Reason" }
-                    }
-                }
-                tbody {
-                    @for decision in &access.decisions {
-                        @let meaning = ACTIONS.iter().find(|(action, _)| *action == decision.action);
-                        tr {
-                            th scope="row" { (decision.action) }
-                            td data-label="Permits" { (meaning.map_or("", |(_, meaning)| *meaning)) }
-                            td data-label="Decision" {
-                                @if decision.allowed { (state(Severity::Good, "allowed")) }
-                                @else { (state(Severity::Neutral, "denied")) }
-                            }
-                            td data-label="Reason" { (Visible(&decision.reason)) }
-                        }
-                    }
-                }
-            }
-        }
-    }
+    let columns = [Name("Action"), Text("Permits"), Text("Decision"), Text("Reason")];
+    let rows = access.decisions.iter().map(|decision| {
+        let meaning = ACTIONS.iter().find(|(action, _)| *action == decision.action);
+        [
+            decision.action.render(),
+            meaning.map_or("", |(_, meaning)| *meaning).render(),
+            if decision.allowed {
+                state(Severity::Good, "allowed")
+            } else {
+                state(Severity::Neutral, "denied")
+            },
+            Visible(&decision.reason).render(),
+        ]
+    });
+    let caption = html! { caption .hidden { "Actions" } };
+    html! { section .scroll { (table(caption, columns, rows)) } }
 }
 
 fn rules(rules: &[AccessRule]) -> Markup {
-    html! {
-        section .scroll {
-            table .stack {
-                caption { "Rules that apply to this client" }
-                thead {
-                    tr {
-                        th scope="col" .number { "Line" }
-                        th scope="col" { "Client or role" }
-                        th scope="col" { "Object" }
-                        th scope="col" { "Action" }
-                        th scope="col" { "Effect" }
-                    }
-                }
-                tbody {
-                    @for rule in rules.iter().take(ROWS_MAX) {
-                        tr {
-                            td .number data-label="Line" { (rule.line) }
-                            td data-label="Client or role" { (Visible(&rule.subject)) }
-                            td data-label="Object" { code { (Visible(&rule.object)) } }
-                            td data-label="Action" { (rule.action) }
-                            td data-label="Effect" { @if rule.allow { "allows" } @else { "denies" } }
-                        }
-                    }
-                }
-            }
-        }
-    }
+    let columns = [Number("Line"), Text("Client or role"), Text("Object"), Text("Action"), Text("Effect")];
+    let rows = rules.iter().take(ROWS_MAX).map(|rule| {
+        [
+            rule.line.render(),
+            Visible(&rule.subject).render(),
+            html! { code { (Visible(&rule.object)) } },
+            rule.action.render(),
+            if rule.allow { "allows" } else { "denies" }.render(),
+        ]
+    });
+    let caption = html! { caption { "Rules that apply to this client" } };
+    html! { section .scroll { (table(caption, columns, rows)) } }
 }
 
 #[cfg(test)]

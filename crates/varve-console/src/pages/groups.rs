@@ -1,16 +1,14 @@
 //! The pages of consumer groups: their lag, members and offsets, and the form that resets offsets.
 
-use crate::display::groups::{GroupLag, UNKNOWN_LAG, format_lag, lag_ms, short_id, state_name};
-use crate::display::position::StartPosition;
+use crate::display::groups::{GroupLag, UNKNOWN_LAG, format_lag, lag_ms, member_name, state_name};
 use crate::display::text::{count, human_count, plural};
 use crate::display::time::now_ms;
 use futures::future::join;
 use futures::{StreamExt, stream};
-use maud::{Markup, html};
+use maud::{Markup, Render, html};
 use varve_api::v1::{DescribeGroupResponse, GroupMember, GroupState, GroupSummary};
-use varve_client::ReadFrom;
 use varve_client::admin::{OffsetChange, ResetError};
-use varve_types::{Offset, Timestamp};
+use varve_types::Offset;
 
 use super::{
     CALLS_AT_ONCE, DESCRIBE_TIMEOUT, POSITIONS, ROWS_MAX, parse_position, position_argument, rounded, time,
@@ -20,9 +18,10 @@ use crate::activity::Activity;
 use crate::chart::chart;
 use crate::http::{Answer, Console, Fields};
 use crate::search::{Cursor, format_cursor, parse_cursor};
+use crate::view::Column::{Name, Number, Text};
 use crate::view::{
     Heading, Page, Problem, Severity, Tab, Visible, command, field, or_dash, pager, rights_hint, sentence,
-    state, url,
+    state, table, url,
 };
 
 pub(crate) async fn list(console: &Console, query: &Fields) -> Result<Answer, Problem> {
@@ -56,35 +55,7 @@ pub(crate) async fn list(console: &Console, query: &Fields) -> Result<Answer, Pr
                 (rights_hint(console, "groups"))
             }
         } @else {
-            div #groups .scroll data-live {
-                table .stack {
-                    caption .hidden { "Consumer groups" }
-                    thead {
-                        tr {
-                            th scope="col" { "Group" }
-                            th scope="col" { "State" }
-                            th scope="col" .number { "Members" }
-                            th scope="col" .number { "Records behind" }
-                            th scope="col" .number { "Time behind" }
-                        }
-                    }
-                    tbody {
-                        @for (group, lag) in &rows {
-                            tr {
-                                th scope="row" { a href=(group_url(&group.name)) { (Visible(&group.name)) } }
-                                td data-label="State" { (group_state(group.state())) }
-                                td .number data-label="Members" { (group.members) }
-                                td .number data-label="Records behind" {
-                                    (or_dash(*lag, |lag| format!("{}{}", lag.at_least(), human_count(lag.records))))
-                                }
-                                td .number data-label="Time behind" {
-                                    (or_dash(*lag, |lag| format_lag(lag.ms)))
-                                }
-                            }
-                        }
-                    }
-                }
-            }
+            div #groups .scroll data-live { (group_table(&rows)) }
             (pager(
                 (!after.is_empty()).then(|| ("First groups", "/groups".to_owned())),
                 next.map(|next| ("More groups", url("/groups", &[("after", next.as_str())]))),
@@ -92,6 +63,21 @@ pub(crate) async fn list(console: &Console, query: &Fields) -> Result<Answer, Pr
         }
     };
     Ok(Answer::Page(Page::new(Tab::Groups, "Consumer groups", content)))
+}
+
+fn group_table(groups: &[(GroupSummary, Option<GroupLag>)]) -> Markup {
+    let columns =
+        [Name("Group"), Text("State"), Number("Members"), Number("Records behind"), Number("Time behind")];
+    let rows = groups.iter().map(|(group, lag)| {
+        [
+            html! { a href=(group_url(&group.name)) { (Visible(&group.name)) } },
+            group_state(group.state()),
+            group.members.render(),
+            or_dash(*lag, GroupLag::records_cell).render(),
+            or_dash(*lag, |lag| format_lag(lag.ms)).render(),
+        ]
+    });
+    table(html! { caption .hidden { "Consumer groups" } }, columns, rows)
 }
 
 /// A sentence about the group with the largest lag. The page has only some of the groups if there are many.
@@ -213,92 +199,66 @@ fn progress(name: &str, lag: Option<GroupLag>) -> Markup {
 }
 
 fn positions(group: &DescribeGroupResponse) -> Markup {
-    let number = |value: Option<u64>| or_dash(value, |value| value.to_string());
+    let number = |value: Option<u64>| or_dash(value, |value| value.to_string()).render();
     // Those that are furthest behind matter most.
     let mut positions: Vec<_> = group.positions.iter().collect();
     let is_cut = positions.len() > ROWS_MAX;
     if is_cut {
         positions.sort_by_key(|position| std::cmp::Reverse(position.lag_records));
     }
-    html! {
-        div .scroll {
-            table .stack {
-                caption {
-                    "Partitions"
-                    @if is_cut { ": the " (ROWS_MAX) " that are furthest behind, of " (positions.len()) }
-                }
-                thead {
-                    tr {
-                        th scope="col" { "Partition" }
-                        th scope="col" .number { "Next to process" }
-                        th scope="col" .number { "End" }
-                        th scope="col" .number { "Records behind" }
-                        th scope="col" .number { "Time behind" }
-                        th scope="col" { "Member" }
-                    }
-                }
-                tbody {
-                    @for position in positions.iter().take(ROWS_MAX) {
-                        tr {
-                            th scope="row" {
-                                a href=(url(&format!("/topics/{}", position.topic), &[
-                                    ("partition", position.partition.to_string().as_str()),
-                                    ("from", position.committed_offset.map(|offset| offset.to_string()).unwrap_or_default().as_str()),
-                                ])) { span .name-cut title=(position.topic) { (position.topic) } "/" (position.partition) }
-                            }
-                            td .number data-label="Next to process" { (number(position.committed_offset)) }
-                            td .number data-label="End" { (number(position.end_offset)) }
-                            td .number data-label="Records behind" { (or_dash(position.lag_records, human_count)) }
-                            td .number data-label="Time behind" { (or_dash(lag_ms(position), format_lag)) }
-                            td data-label="Member" {
-                                @match group.members.iter().find(|member| member.id == position.member_id) {
-                                    Some(member) => { (Visible(member_name(member))) }
-                                    None => { span .muted { "none" } }
-                                }
-                            }
-                        }
-                    }
-                }
-            }
+    let caption = html! {
+        caption {
+            "Partitions"
+            @if is_cut { ": the " (ROWS_MAX) " that are furthest behind, of " (positions.len()) }
         }
-    }
-}
-
-fn member_name(member: &GroupMember) -> &str {
-    if member.instance_id.is_empty() { short_id(&member.id) } else { &member.instance_id }
+    };
+    let columns = [
+        Name("Partition"),
+        Number("Next to process"),
+        Number("End"),
+        Number("Records behind"),
+        Number("Time behind"),
+        Text("Member"),
+    ];
+    let rows = positions.iter().take(ROWS_MAX).map(|position| {
+        let topic = &position.topic;
+        let partition = position.partition.to_string();
+        let from = position.committed_offset.map(|offset| offset.to_string()).unwrap_or_default();
+        let records =
+            url(&format!("/topics/{topic}"), &[("partition", partition.as_str()), ("from", from.as_str())]);
+        [
+            html! { a href=(records) { span .name-cut title=(topic) { (topic) } "/" (partition) } },
+            number(position.committed_offset),
+            number(position.end_offset),
+            or_dash(position.lag_records, human_count).render(),
+            or_dash(lag_ms(position), format_lag).render(),
+            match group.members.iter().find(|member| member.id == position.member_id) {
+                Some(member) => Visible(member_name(&member.id, &member.instance_id)).render(),
+                None => html! { span .muted { "none" } },
+            },
+        ]
+    });
+    html! { div .scroll { (table(caption, columns, rows)) } }
 }
 
 fn member_table(members: &[GroupMember]) -> Markup {
-    html! {
-        div .scroll {
-            table .stack {
-                caption { "Members" }
-                thead {
-                    tr {
-                        th scope="col" { "Member" }
-                        th scope="col" { "Client" }
-                        th scope="col" { "Address" }
-                        th scope="col" { "Partitions" }
-                    }
-                }
-                tbody {
-                    @for member in members.iter().take(ROWS_MAX) {
-                        tr {
-                            th scope="row" { (Visible(member_name(member))) }
-                            td data-label="Client" { (Visible(&member.client_id)) }
-                            td data-label="Address" { code { (Visible(&member.client_host)) } }
-                            td data-label="Partitions" {
-                                @for assigned in &member.assigned {
-                                    @let numbers: Vec<String> = assigned.partitions.iter().take(ROWS_MAX).map(u32::to_string).collect();
-                                    span { (assigned.topic) ": " (numbers.join(", ")) " " }
-                                }
-                            }
-                        }
-                    }
-                }
+    let columns = [Name("Member"), Text("Client"), Text("Address"), Text("Partitions")];
+    let rows = members.iter().take(ROWS_MAX).map(|member| {
+        let partitions = html! {
+            @for assigned in &member.assigned {
+                @let numbers: Vec<String> = assigned.partitions.iter().take(ROWS_MAX).map(u32::to_string).collect();
+                span { (assigned.topic) ": " (numbers.join(", ")) " " }
             }
-        }
-    }
+        };
+        [
+            Visible(member_name(&member.id, &member.instance_id)).render(),
+            Visible(&member.client_id).render(),
+            html! { code { (Visible(&member.client_host)) } },
+            partitions,
+        ]
+    });
+    let caption = html! { caption { "Members" } };
+    html! { div .scroll { (table(caption, columns, rows)) } }
 }
 
 /// Shows the offsets that a reset would set. The form below them sets exactly these.
@@ -370,13 +330,7 @@ async fn plan(console: &Console, fields: &Fields) -> Result<Vec<OffsetChange>, P
         "" => None,
         number => Some(number.parse::<u32>().map_err(|_| Problem::invalid("The partition is not a number"))?),
     };
-    let to = match parse_position(fields, "to")? {
-        StartPosition::Start => ReadFrom::Start,
-        StartPosition::End => ReadFrom::End,
-        StartPosition::Offset(offset) => ReadFrom::Offset(Offset::new(offset)),
-        StartPosition::Last(records) => ReadFrom::Last(records),
-        StartPosition::Time(time) => ReadFrom::Time(Timestamp::new(time.unix_ms(now_ms()))),
-    };
+    let to = parse_position(fields, "to")?.read_from(now_ms());
     let planned = console.client().admin().plan_group_reset(fields.raw("name"), &topic, partition, to).await;
     planned.map_err(|error| match error {
         ResetError::Client(error) => error.into(),
@@ -392,6 +346,16 @@ fn preview(console: &Console, fields: &Fields, changes: &[OffsetChange]) -> Mark
     let words = reset_command(fields);
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     let offsets: Cursor = changes.iter().map(|change| (change.partition, change.new.get())).collect();
+    let caption = html! { caption { "Nothing has changed yet. These would be the new offsets:" } };
+    let columns = [Name("Partition"), Number("Now"), Number("New"), Text("Effect")];
+    let rows = changes.iter().take(ROWS_MAX).map(|change| {
+        [
+            html! { (topic) "/" (change.partition) },
+            or_dash(change.current, |offset| offset.to_string()).render(),
+            change.new.get().render(),
+            effect(change).render(),
+        ]
+    });
     html! {
         form #preview method="post" action="/group/reset" {
             (console.form_secret())
@@ -399,29 +363,7 @@ fn preview(console: &Console, fields: &Fields, changes: &[OffsetChange]) -> Mark
                 input type="hidden" name=(name) value=(fields.raw(name));
             }
             input type="hidden" name="offsets" value=(format_cursor(&offsets));
-            div .scroll {
-                table .stack {
-                    caption { "Nothing has changed yet. These would be the new offsets:" }
-                    thead {
-                        tr {
-                            th scope="col" { "Partition" }
-                            th scope="col" .number { "Now" }
-                            th scope="col" .number { "New" }
-                            th scope="col" { "Effect" }
-                        }
-                    }
-                    tbody {
-                        @for change in changes.iter().take(ROWS_MAX) {
-                            tr {
-                                th scope="row" { (topic) "/" (change.partition) }
-                                td .number data-label="Now" { (or_dash(change.current, |offset| offset.to_string())) }
-                                td .number data-label="New" { (change.new) }
-                                td data-label="Effect" { (effect(change)) }
-                            }
-                        }
-                    }
-                }
-            }
+            div .scroll { (table(caption, columns, rows)) }
             @if changes.len() > ROWS_MAX { p .hint { "and " (changes.len() - ROWS_MAX) " more partitions" } }
             p .actions.below { button .main { "Set these offsets" } }
         }

@@ -2,14 +2,15 @@
 
 use crate::display::text::{human_bytes, plural};
 use futures::future::join;
-use maud::{Markup, html};
+use maud::{Markup, Render, html};
 use varve_api::v1::{GetClusterHealthResponse, Server, ServerState};
 
 use super::{rounded, time};
 use crate::activity::Activity;
 use crate::chart::chart;
 use crate::http::{Answer, Console};
-use crate::view::{Heading, Page, Problem, Severity, Tab, Visible, command, or_dash, sentence, state};
+use crate::view::Column::{Name, Number, Text};
+use crate::view::{Heading, Page, Problem, Severity, Tab, Visible, command, or_dash, sentence, state, table};
 
 /// Problems that are listed.
 const PROBLEMS_MAX: usize = 20;
@@ -50,7 +51,7 @@ pub(crate) async fn page(console: &Console) -> Result<Answer, Problem> {
                 (command(console, &["produce", "events", "/etc/services"]))
             }
         }
-        section #servers data-live { (table(&servers, &activity)) }
+        section #servers data-live { (server_table(&servers, &activity)) }
     };
     Ok(Answer::Page(Page::new(Tab::Overview, "Overview", content)))
 }
@@ -214,42 +215,30 @@ fn advice(health: &GetClusterHealthResponse, servers: &[Server]) -> Vec<&'static
     advice.into_iter().filter(|(applies, _)| *applies).map(|(_, line)| line).collect()
 }
 
-fn table(servers: &[Server], activity: &Activity) -> Markup {
-    let bytes = |value: Option<u64>| or_dash(value, human_bytes);
-    html! {
-        div .scroll {
-            table .stack {
-                caption { "Servers" }
-                thead {
-                    tr {
-                        th scope="col" { "Server" }
-                        th scope="col" { "Address" }
-                        th scope="col" { "State" }
-                        th scope="col" .number { "Leads partitions" }
-                        th scope="col" .number { "Replicas" }
-                        th scope="col" .number { "Free disk" }
-                        th scope="col" .number { "Memory" }
-                    }
-                }
-                tbody {
-                    @for server in servers {
-                        @let history = activity.server(server.id);
-                        tr {
-                            th scope="row" { (server.name) @if !server.rack.is_empty() { " (" (server.rack) ")" } }
-                            td data-label="Address" { code { (server.rpc_addr) } }
-                            td data-label="State" { (server_state(server)) }
-                            td .number data-label="Leads partitions" { (server.leaders) }
-                            td .number data-label="Replicas" { (server.replicas) }
-                            td .number data-label="Free disk" {
-                                (bytes(history.and_then(|history| history.disk_available_bytes)))
-                            }
-                            td .number data-label="Memory" { (bytes(history.and_then(|history| history.memory_bytes))) }
-                        }
-                    }
-                }
-            }
-        }
-    }
+fn server_table(servers: &[Server], activity: &Activity) -> Markup {
+    let columns = [
+        Name("Server"),
+        Text("Address"),
+        Text("State"),
+        Number("Leads partitions"),
+        Number("Replicas"),
+        Number("Free disk"),
+        Number("Memory"),
+    ];
+    let rows = servers.iter().map(|server| {
+        let history = activity.server(server.id);
+        [
+            html! { (server.name) @if !server.rack.is_empty() { " (" (server.rack) ")" } },
+            html! { code { (server.rpc_addr) } },
+            server_state(server),
+            server.leaders.render(),
+            server.replicas.render(),
+            or_dash(history.and_then(|history| history.disk_available_bytes), human_bytes).render(),
+            or_dash(history.and_then(|history| history.memory_bytes), human_bytes).render(),
+        ]
+    });
+    let caption = html! { caption { "Servers" } };
+    html! { div .scroll { (table(caption, columns, rows)) } }
 }
 
 fn server_state(server: &Server) -> Markup {

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use crate::display::text::{human_bytes, human_count, human_duration, plural};
-use crate::display::topics::{OK, ReplicationCheck, describe_records, record_count, topic_bytes};
+use crate::display::topics::{
+    OK, ReplicationCheck, describe_records, record_count, server_name, topic_bytes,
+};
 use maud::{Markup, html};
 use varve_api::v1::{AlterTopicRequest, Server, Topic, TopicSettings};
 use varve_types::TopicName;
@@ -80,10 +82,7 @@ pub(crate) async fn partitions(
 
 fn table(topic: &Topic, servers: &[Server], start: usize) -> Markup {
     let replicas = ReplicationCheck::new(servers, topic.replication_factor);
-    let server = |id: u64| {
-        let server = servers.iter().find(|server| server.id == id);
-        server.map_or_else(|| format!("server {id}"), |server| server.name.clone())
-    };
+    let server = |id: u64| server_name(servers, id);
     let number = |value: Option<u64>| or_dash(value, |value| value.to_string());
     let records = format!("/topics/{}", topic.name);
     html! {

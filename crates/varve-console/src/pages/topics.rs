@@ -3,7 +3,7 @@
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-use crate::display::text::{human_bytes, human_duration, parse_bytes, parse_duration, plural};
+use crate::display::text::{human_bytes, human_duration, parse_bytes, parse_ms, plural};
 use crate::display::topics::{OK, ReplicationCheck, records_cell, topic_bytes, topic_state};
 use futures::future::join;
 use futures::{StreamExt, stream};
@@ -270,9 +270,8 @@ pub(super) fn parse_settings(form: &Fields) -> Result<TopicSettings, Problem> {
             |hint| Problem::invalid(format!("{text:?} is not valid here")).advice(format!("Please {hint}."));
         if text.is_empty() { Ok(None) } else { parse(text).map(Some).map_err(invalid) }
     };
-    let ms = |text: &str| parse_duration(text).map(|age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX));
     Ok(TopicSettings {
-        retention_ms: parse("retention-age", ms)?,
+        retention_ms: parse("retention-age", parse_ms)?,
         retention_bytes: parse("retention-bytes", parse_bytes)?,
         segment_bytes: parse("segment-bytes", parse_bytes)?,
         record_bytes_max: parse("record-bytes-max", parse_bytes)?,

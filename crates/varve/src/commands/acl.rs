@@ -17,7 +17,7 @@ use crate::commands::completion;
 use crate::commands::connection::Connection;
 use crate::failure::{Exit, Failure};
 use crate::output::Column::{Number, Text};
-use crate::output::{Format, Output, Table, one_line, or_dash, table_json_or_jsonl, table_or_json};
+use crate::output::{Format, Output, one_line, or_dash, table_json_or_jsonl, table_or_json};
 
 const CHECK_EXAMPLES: &str = "\
 Examples:
@@ -226,21 +226,16 @@ fn print_decision(
     reason: &str,
     rule: Option<DecidingRuleJson<'_>>,
 ) -> Result<(), Failure> {
-    let mut out = Output::new();
-    if args.output == Format::Json {
-        out.json(&DecisionJson {
-            subject: &args.subject,
-            object: &args.topic,
-            action: args.action.as_str(),
-            allowed,
-            reason,
-            rule,
-        })?;
-    } else {
-        let verdict = if allowed { "allowed" } else { "denied" };
-        out.line(&one_line(&format!("{verdict}: {reason}")))?;
-    }
-    out.flush()
+    let decision = DecisionJson {
+        subject: &args.subject,
+        object: &args.topic,
+        action: args.action.as_str(),
+        allowed,
+        reason,
+        rule,
+    };
+    let verdict = if allowed { "allowed" } else { "denied" };
+    Output::new().print(args.output, &decision, |out| out.line(&one_line(&format!("{verdict}: {reason}"))))
 }
 
 fn denied(args: &CheckArgs) -> Failure {
@@ -274,13 +269,9 @@ fn list(args: &ListArgs) -> Result<(), Failure> {
         rules.map(|rule| RuleJson::new(subject, rule)).collect::<Vec<_>>()
     };
     let rules: Vec<RuleJson> = subjects.into_iter().flat_map(rules_of).collect();
-    let mut out = Output::new();
-    match args.output {
-        Format::Json => out.json(&rules)?,
-        Format::Jsonl => rules.iter().try_for_each(|rule| out.json_line(rule))?,
-        Format::Table | Format::Raw => rules_table(&rules).write(&mut out)?,
-    }
-    out.flush()
+    let columns =
+        [Text("SUBJECT"), Text("EFFECT"), Text("ACTION"), Text("OBJECT"), Text("VIA"), Number("LINE")];
+    Output::new().print_table(args.output, &rules, &columns, RuleJson::cells)
 }
 
 impl RuleJson {
@@ -294,28 +285,17 @@ impl RuleJson {
             line: rule.line,
         }
     }
-}
 
-fn rules_table(rules: &[RuleJson]) -> Table {
-    let mut table = Table::new(&[
-        Text("SUBJECT"),
-        Text("EFFECT"),
-        Text("ACTION"),
-        Text("OBJECT"),
-        Text("VIA"),
-        Number("LINE"),
-    ]);
-    for rule in rules {
-        table.row([
-            rule.subject.clone(),
-            rule.effect.to_owned(),
-            rule.action.to_owned(),
-            rule.object.clone(),
-            or_dash(rule.via.as_ref()),
-            rule.line.to_string(),
-        ]);
+    fn cells(&self) -> [String; 6] {
+        [
+            self.subject.clone(),
+            self.effect.to_owned(),
+            self.action.to_owned(),
+            self.object.clone(),
+            or_dash(self.via.as_ref()),
+            self.line.to_string(),
+        ]
     }
-    table
 }
 
 /// A line of the file with expected decisions.

@@ -19,7 +19,7 @@ use crate::commands::produce::AcksArg;
 use crate::failure::{Exit, Failure};
 use crate::interrupt::Interrupt;
 use crate::output::Column::{Number, Text};
-use crate::output::{Format, Output, Table, table_json_or_jsonl};
+use crate::output::{Format, Output, table_json_or_jsonl};
 use crate::text::{human_bytes, human_count, number_from, number_in, parse_bytes};
 
 /// Maximum number of records of a producer in flight. The client also limits their size.
@@ -109,26 +109,17 @@ async fn create_topic(args: &BenchArgs, connection: &Connection) -> Result<Topic
 }
 
 fn print(format: Format, measurements: &[Measurement]) -> Result<(), Failure> {
-    let mut out = Output::new();
-    match format {
-        Format::Json => out.json(&measurements)?,
-        Format::Jsonl => measurements.iter().try_for_each(|row| out.json_line(row))?,
-        Format::Table | Format::Raw => {
-            let mut table = Table::new(&[
-                Text("WHAT"),
-                Number("RECORDS"),
-                Number("SECONDS"),
-                Number("RECORDS/S"),
-                Number("BYTES/S"),
-                Number("MEDIAN"),
-                Number("P99"),
-                Number("MAX"),
-            ]);
-            measurements.iter().for_each(|row| table.row(row.cells()));
-            table.write(&mut out)?;
-        }
-    }
-    out.flush()
+    let columns = [
+        Text("WHAT"),
+        Number("RECORDS"),
+        Number("SECONDS"),
+        Number("RECORDS/S"),
+        Number("BYTES/S"),
+        Number("MEDIAN"),
+        Number("P99"),
+        Number("MAX"),
+    ];
+    Output::new().print_table(format, measurements, &columns, Measurement::cells)
 }
 
 struct Benchmark {

@@ -17,12 +17,12 @@ use varve_client::types::NodeId;
 use varve_types::{Reason, TopicName};
 
 use super::completion;
-use super::connection::Connection;
+use super::connection::{Connection, REQUESTS_AT_ONCE};
 use super::watch::WatchArgs;
 use crate::cli::{ConnectArgs, Verbosity, topic_name};
 use crate::failure::{Exit, Failure};
 use crate::output::Column::{Number, State, Text};
-use crate::output::{Format, Output, Table, any_format, or_dash, table_or_json};
+use crate::output::{Format, Output, any_format, or_dash, table_or_json};
 use crate::text::{human_duration, number_from, parse_duration, plural};
 
 /// Default time limit of `cluster decommission --wait`.
@@ -30,9 +30,6 @@ const DECOMMISSION_TIMEOUT: &str = "30m";
 const DECOMMISSION_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Longest time to read the version of a server.
 const VERSION_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// Partitions that continue with one replica at the same time.
-const RECOVERIES_AT_ONCE: usize = 16;
 
 const TRANSFER_EXAMPLES: &str = "\
 Examples:
@@ -352,16 +349,13 @@ struct ClusterInfo {
 
 async fn info(args: InfoArgs) -> Result<(), Failure> {
     let info = cluster_info(&Connection::open(&args.connect).await?).await?;
-    let mut out = Output::new();
-    if args.output == Format::Json {
-        out.json(&info)?;
-    } else {
+    Output::new().print(args.output, &info, |out| {
         for (name, text) in info.lines() {
             out.write(|out| write!(out, "{name:<10}  "))?;
             if name == "health" { out.state_line(&text)? } else { out.line(&text)? }
         }
-    }
-    out.flush()
+        Ok(())
+    })
 }
 
 async fn cluster_info(connection: &Connection) -> Result<ClusterInfo, Failure> {
@@ -449,36 +443,31 @@ async fn members(args: MembersArgs) -> Result<(), Failure> {
 }
 
 fn print_members(args: &MembersArgs, members: &[Member<'_>]) -> Result<(), Failure> {
-    let mut out = args.watch.output()?;
-    match args.output {
-        Format::Json => out.json(&members)?,
-        Format::Jsonl => members.iter().try_for_each(|member| out.json_line(member))?,
-        Format::Raw => members.iter().try_for_each(|member| out.line(member.rpc_addr))?,
-        Format::Table => {
-            let mut columns = vec![
-                Number("ID"),
-                Text("NAME"),
-                Text("ADDRESS"),
-                Text("GOSSIP"),
-                Text("RACK"),
-                State("STATE"),
-                State("ALIVE"),
-                State("CONTROLLER"),
-                Number("REPLICAS"),
-                Number("LEADERS"),
-            ];
-            if args.wide {
-                columns.push(Text("VERSION"));
-            }
-            let mut table = Table::new(&columns);
-            for member in members {
-                let version = args.wide.then(|| or_dash(member.version.as_ref()));
-                table.row(member.cells().into_iter().chain(version));
-            }
-            table.write(&mut out)?;
-        }
+    let out = args.watch.output()?;
+    if args.output == Format::Raw {
+        return out.print_list(Format::Raw, members, |out| {
+            members.iter().try_for_each(|member| out.line(member.rpc_addr))
+        });
     }
-    out.flush()
+    let mut columns = vec![
+        Number("ID"),
+        Text("NAME"),
+        Text("ADDRESS"),
+        Text("GOSSIP"),
+        Text("RACK"),
+        State("STATE"),
+        State("ALIVE"),
+        State("CONTROLLER"),
+        Number("REPLICAS"),
+        Number("LEADERS"),
+    ];
+    if args.wide {
+        columns.push(Text("VERSION"));
+    }
+    out.print_table(args.output, members, &columns, |member| {
+        let version = args.wide.then(|| or_dash(member.version.as_ref()));
+        member.cells().into_iter().chain(version)
+    })
 }
 
 /// Reads the version of a server from its metrics. `None` if the server does not answer, or collects no metrics.
@@ -613,7 +602,7 @@ async fn recover_all(connection: &Connection, recreate: bool, verbosity: Verbosi
         let recovered = connection.client.admin().recover_partition(&topic, partition, None, recreate).await;
         (format!("{topic}/{partition}"), recovered)
     });
-    let mut recoveries = recoveries.buffer_unordered(RECOVERIES_AT_ONCE);
+    let mut recoveries = recoveries.buffer_unordered(REQUESTS_AT_ONCE);
     let mut failed = 0;
     while let Some((group, recovered)) = recoveries.next().await {
         match recovered {

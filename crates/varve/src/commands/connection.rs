@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
 use varve_api::Rpc;
-use varve_api::v1::{Server, Topic};
+use varve_api::v1::{Server, Topic, TopicSummary};
 use varve_client::unstable::UnstableOptions;
 use varve_client::{Client, ClientBuilder, ClientError};
 use varve_types::{NodeId, Reason, TopicName};
@@ -165,6 +165,14 @@ impl Connection {
         let topics = self.client.unstable().list_topics().await.unwrap_or_default();
         Failure { message, ..failure }
             .did_you_mean(topic.as_str(), topics.iter().map(|topic| topic.name.as_str()))
+    }
+
+    /// The topics that the client may describe, ordered by name.
+    ///
+    /// # Errors
+    /// If a request fails.
+    pub(crate) async fn list_topics(&self) -> Result<Vec<TopicSummary>, Failure> {
+        self.client.unstable().list_topics().await.map_err(|error| self.failure("list topics", &error))
     }
 
     /// Describes a topic.

@@ -9,9 +9,9 @@ use clap::Args;
 use futures::FutureExt;
 use tokio::time::{Instant, sleep};
 use varve_api::v1::Topic;
-use varve_client::{ClientError, ConsumedBatch, Consumer, ConsumerBuilder, ReadFrom};
-use varve_console::display::position::{EndPosition, StartPosition, parse_end, parse_start};
-use varve_types::{Offset, Timestamp, TopicId, TopicName};
+use varve_client::{ClientError, ConsumedBatch, Consumer, ConsumerBuilder};
+use varve_console::display::position::{EndPosition, StartPosition, parse_end, parse_start, to_offset};
+use varve_types::{Timestamp, TopicId, TopicName};
 
 use self::render::{RawFormat, Renderer};
 use crate::cli::{ConnectArgs, Verbosity, topic_name};
@@ -226,7 +226,7 @@ impl ConsumeRun<'_> {
         let args = self.args;
         let started_ms = self.started_ms;
         let builder = self.connection.client.consumer(args.topic.as_str());
-        let mut builder = builder.from(read_from(args.from, started_ms)).clamp(args.clamp);
+        let mut builder = builder.from(args.from.read_from(started_ms)).clamp(args.clamp);
         if let Some(partition) = partition {
             builder = builder.partitions([partition]);
         }
@@ -301,20 +301,4 @@ pub(crate) fn check_partition(topic: &TopicName, partition: u32, count: usize) -
     }
     let failure = Failure::new(Exit::NotFound, format!("topic {topic} has no partition {partition}"));
     Err(failure.hint(format!("it has {}, numbered from 0", plural(count, "partition"))))
-}
-
-/// Converts a position of the command line. `now_ms` is the time to which durations refer.
-pub(crate) fn read_from(position: StartPosition, now_ms: i64) -> ReadFrom {
-    match position {
-        StartPosition::Start => ReadFrom::Start,
-        StartPosition::End => ReadFrom::End,
-        StartPosition::Offset(offset) => ReadFrom::Offset(to_offset(offset)),
-        StartPosition::Last(count) => ReadFrom::Last(count),
-        StartPosition::Time(time) => ReadFrom::Time(Timestamp::new(time.unix_ms(now_ms))),
-    }
-}
-
-/// Converts an offset of the command line. Too large ones become the maximum.
-fn to_offset(offset: u64) -> Offset {
-    Offset::new(offset.min(Offset::MAX.get()))
 }

@@ -9,7 +9,7 @@ use crate::commands::completion;
 use crate::context::{Context, ContextFile, ContextName, Contexts, SERVER_VARIABLE, server_variable};
 use crate::failure::{Exit, Failure};
 use crate::output::Column::Text;
-use crate::output::{Format, Output, Table, any_format, table_or_json};
+use crate::output::{Format, Output, any_format, table_or_json};
 use crate::tls::{Identity, TlsArgs, TlsSettings};
 
 const CREATE_EXAMPLES: &str = "\
@@ -153,27 +153,16 @@ fn select(file: &ContextFile, name: Option<ContextName>, verbosity: Verbosity) -
 fn list(contexts: &Contexts, format: Format) -> Result<(), Failure> {
     let rows: Vec<ContextRow<'_>> =
         contexts.iter().map(|context| ContextRow::new(contexts, context)).collect();
-    let mut out = Output::new();
-    match format {
-        Format::Json => out.json(&rows)?,
-        Format::Jsonl => rows.iter().try_for_each(|row| out.json_line(row))?,
-        Format::Raw => rows.iter().try_for_each(|row| out.line(row.name.as_str()))?,
-        Format::Table => {
-            let mut table =
-                Table::new(&[Text("NAME"), Text("SELECTED"), Text("SERVER"), Text("CERTIFICATE")]);
-            for row in &rows {
-                let selected = if row.selected { "*" } else { "" };
-                let certificate = match row.tls.map(|tls| &tls.identity) {
-                    Some(Identity::Certificate { cert_file, .. }) => cert_file.display().to_string(),
-                    Some(Identity::User { user }) => format!("(user {user})"),
-                    None => String::new(),
-                };
-                table.row([row.name.to_string(), selected.to_owned(), row.server.to_owned(), certificate]);
-            }
-            table.write(&mut out)?;
-        }
-    }
-    out.flush()
+    let columns = [Text("NAME"), Text("SELECTED"), Text("SERVER"), Text("CERTIFICATE")];
+    Output::new().print_table(format, &rows, &columns, |row| {
+        let selected = if row.selected { "*" } else { "" };
+        let certificate = match row.tls.map(|tls| &tls.identity) {
+            Some(Identity::Certificate { cert_file, .. }) => cert_file.display().to_string(),
+            Some(Identity::User { user }) => format!("(user {user})"),
+            None => String::new(),
+        };
+        [row.name.to_string(), selected.to_owned(), row.server.to_owned(), certificate]
+    })
 }
 
 fn show(contexts: &Contexts, args: ShowArgs) -> Result<(), Failure> {
@@ -185,10 +174,7 @@ fn show(contexts: &Contexts, args: ShowArgs) -> Result<(), Failure> {
         })?,
     };
     let row = ContextRow::new(contexts, found);
-    let mut out = Output::new();
-    if args.output == Format::Json {
-        out.json(&row)?;
-    } else {
+    Output::new().print(args.output, &row, |out| {
         let selected = if row.selected { " (selected)" } else { "" };
         out.line(&format!("context {}{selected}", row.name))?;
         out.line(&format!("server  {}", row.server))?;
@@ -205,8 +191,8 @@ fn show(contexts: &Contexts, args: ShowArgs) -> Result<(), Failure> {
                 out.line(&format!("name    {name}"))?;
             }
         }
-    }
-    out.flush()
+        Ok(())
+    })
 }
 
 fn delete(file: &ContextFile, name: &ContextName, verbosity: Verbosity) -> Result<(), Failure> {

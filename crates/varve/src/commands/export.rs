@@ -128,14 +128,10 @@ impl<'a> Directory<'a> {
             replicas: self.replica_rows(name, &topic.partitions),
         });
         let rows: Vec<TopicRow<'_>> = rows.collect();
-        let mut out = Output::new();
-        match format {
-            Format::Json => out.json(&rows)?,
-            Format::Jsonl => rows.iter().try_for_each(|row| out.json_line(row))?,
-            Format::Raw => rows.iter().try_for_each(|row| out.line(row.name))?,
-            Format::Table => write_tables(&mut out, &rows)?,
-        }
-        out.flush()?;
+        Output::new().print_list(format, &rows, |out| match format {
+            Format::Raw => rows.iter().try_for_each(|row| out.line(row.name)),
+            _ => write_tables(out, &rows),
+        })?;
         if rows.is_empty() && format == Format::Table {
             self.verbosity.status(&format!("there are no topics in {}", self.path.display()));
         }

@@ -7,23 +7,19 @@ use varve_api::time::ms_from_timestamp;
 use varve_api::v1;
 use varve_client::ClientError;
 use varve_client::admin::{OffsetChange, ResetError};
-use varve_console::display::groups::{GroupLag, UNKNOWN_LAG, format_lag, lag_ms, short_id, state_name};
+use varve_console::display::groups::{GroupLag, UNKNOWN_LAG, format_lag, lag_ms, member_name, state_name};
 use varve_console::display::position::{StartPosition, parse_start};
 use varve_types::{Offset, Reason, TopicName};
 
 use crate::cli::{ConnectArgs, Verbosity, topic_name};
 use crate::commands::completion;
-use crate::commands::connection::Connection;
-use crate::commands::consume::read_from;
+use crate::commands::connection::{Connection, REQUESTS_AT_ONCE};
 use crate::commands::watch::WatchArgs;
 use crate::failure::{Exit, Failure};
 use crate::output::Column::{Number, State, Text};
 use crate::output::{Format, Output, Table, any_format, or_dash, table_json_or_jsonl};
 use crate::text::{count, human_count, number_from, plural};
 use crate::time::{format_time, now_ms};
-
-/// Groups that `group list` describes at the same time, to find their lags.
-const DESCRIBED_AT_ONCE: usize = 16;
 
 const DESCRIBE_EXAMPLES: &str = "\
 Examples:
@@ -126,8 +122,7 @@ pub(crate) async fn run(command: GroupCommand, verbosity: Verbosity) -> Result<(
 
 async fn list(args: ListArgs, verbosity: Verbosity) -> Result<(), Failure> {
     let connection = Connection::open(&args.connect).await?;
-    let groups = connection.client.unstable().list_groups().await;
-    let groups = groups.map_err(|error| connection.failure("list consumer groups", &error))?;
+    let groups = connection.call("list consumer groups", v1::ListGroupsRequest {}).await?.groups;
     let rows = stream::iter(&groups).map(async |group| {
         if args.output == Format::Raw {
             return GroupRow::new(group, None);
@@ -136,25 +131,9 @@ async fn list(args: ListArgs, verbosity: Verbosity) -> Result<(), Failure> {
         let described = connection.client.unstable().describe_group(&group.name).await.ok();
         GroupRow::new(group, described.and_then(|described| GroupLag::of(&described.positions)))
     });
-    let rows: Vec<GroupRow> = rows.buffered(DESCRIBED_AT_ONCE).collect().await;
-    let mut out = Output::new();
-    match args.output {
-        Format::Json => out.json(&rows)?,
-        Format::Jsonl => rows.iter().try_for_each(|row| out.json_line(row))?,
-        Format::Raw => rows.iter().try_for_each(|row| out.line(row.group))?,
-        Format::Table => {
-            let mut table = Table::new(&[
-                Text("GROUP"),
-                State("STATE"),
-                Number("MEMBERS"),
-                Number("LAG"),
-                Number("LAG TIME"),
-            ]);
-            rows.iter().for_each(|row| table.row(row.cells()));
-            table.write(&mut out)?;
-        }
-    }
-    out.flush()?;
+    let rows: Vec<GroupRow> = rows.buffered(REQUESTS_AT_ONCE).collect().await;
+    let columns = [Text("GROUP"), State("STATE"), Number("MEMBERS"), Number("LAG"), Number("LAG TIME")];
+    Output::new().print_table(args.output, &rows, &columns, GroupRow::cells)?;
     if rows.is_empty() && args.output == Format::Table {
         verbosity.status(&connection.explain_empty("consumer groups"));
     }
@@ -170,13 +149,7 @@ async fn describe(args: DescribeArgs) -> Result<(), Failure> {
                 Err(error) => return Err(failure(&connection, "describe", &args.group, &error).await),
             };
             let description = GroupDescription::new(&args.group, &group);
-            let mut out = args.watch.output()?;
-            match args.output {
-                Format::Json => out.json(&description)?,
-                Format::Jsonl => out.json_line(&description)?,
-                Format::Table | Format::Raw => description.write(&mut out)?,
-            }
-            out.flush()
+            args.watch.output()?.print(args.output, &description, |out| description.write(out))
         })
         .await
 }
@@ -222,7 +195,7 @@ async fn delete_offsets(
 async fn reset(args: ResetArgs, verbosity: Verbosity) -> Result<(), Failure> {
     let connection = Connection::open(&args.connect).await?;
     let client = &connection.client;
-    let to = read_from(args.to, now_ms());
+    let to = args.to.read_from(now_ms());
     let planned = client.admin().plan_group_reset(&args.group, &args.topic, args.partition, to).await;
     let changes = match planned {
         Ok(changes) => changes,
@@ -235,18 +208,8 @@ async fn reset(args: ResetArgs, verbosity: Verbosity) -> Result<(), Failure> {
     }
     let rows: Vec<ResetRow<'_>> =
         changes.iter().map(|change| ResetRow::new(args.topic.as_str(), change)).collect();
-    let mut out = Output::new();
-    match args.output {
-        Format::Json => out.json(&rows)?,
-        Format::Jsonl => rows.iter().try_for_each(|row| out.json_line(row))?,
-        Format::Table | Format::Raw => {
-            let mut table =
-                Table::new(&[Text("TOPIC"), Number("PARTITION"), Number("CURRENT"), Number("NEW")]);
-            rows.iter().for_each(|row| table.row(row.cells()));
-            table.write(&mut out)?;
-        }
-    }
-    out.flush()?;
+    let columns = [Text("TOPIC"), Number("PARTITION"), Number("CURRENT"), Number("NEW")];
+    Output::new().print_table(args.output, &rows, &columns, ResetRow::cells)?;
     verbosity.status(&match args.dry_run {
         true => "nothing was changed; run the command without --dry-run to set these offsets".to_owned(),
         false => format!("consumer group {} continues at these offsets", args.group),
@@ -313,7 +276,7 @@ impl<'a> GroupRow<'a> {
             self.group.to_owned(),
             self.state.to_owned(),
             self.members.to_string(),
-            or_dash(self.lag.map(|lag| format!("{}{}", lag.at_least(), human_count(lag.records)))),
+            or_dash(self.lag.map(GroupLag::records_cell)),
             or_dash(self.lag_ms.map(format_lag)),
         ]
     }
@@ -426,7 +389,7 @@ impl<'a> GroupDescription<'a> {
             out.line("")?;
             let mut table = Table::new(&[Text("MEMBER"), Text("CLIENT"), Text("HOST"), Number("PARTITIONS")]);
             for member in &self.members {
-                let id = if member.instance_id.is_empty() { short_id(member.id) } else { member.instance_id };
+                let id = member_name(member.id, member.instance_id);
                 let client = if member.client_id.is_empty() { "-" } else { member.client_id };
                 table.row([id, client, member.host, &member.partitions.to_string()].map(str::to_owned));
             }
@@ -456,10 +419,7 @@ impl<'a> GroupDescription<'a> {
 
     fn position_cells(&self, row: &PositionRow<'_>) -> [String; 7] {
         let member = self.members.iter().find(|member| member.id == row.member_id);
-        let member = member.map(|member| match member.instance_id {
-            "" => short_id(member.id),
-            instance => instance,
-        });
+        let member = member.map(|member| member_name(member.id, member.instance_id));
         [
             row.topic.to_owned(),
             row.partition.to_string(),

@@ -48,10 +48,7 @@ struct KnownServer {
 /// Checks a server and prints the result.
 pub(crate) async fn run(args: HealthArgs) -> Result<(), Failure> {
     let health = check(&args.connect).await?;
-    let mut out = Output::new();
-    if args.output == Format::Json {
-        out.json(&health)?;
-    } else {
+    Output::new().print(args.output, &health, |out| {
         out.state_line(if health.ready { "ready" } else { "not ready" })?;
         if !health.cluster_id.is_empty() {
             out.line(&format!("cluster {}", health.cluster_id))?;
@@ -60,8 +57,8 @@ pub(crate) async fn run(args: HealthArgs) -> Result<(), Failure> {
             let leader = if server.leader { ", controller leader" } else { "" };
             out.line(&format!("server {} {} at {}{leader}", server.id, server.name, server.rpc_addr))?;
         }
-    }
-    out.flush()?;
+        Ok(())
+    })?;
     if health.ready { Ok(()) } else { Err(Failure::new(Exit::Unhealthy, "the server is not ready")) }
 }
 

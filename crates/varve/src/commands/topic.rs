@@ -21,10 +21,8 @@ use crate::commands::watch::WatchArgs;
 use crate::config::settings::REPLICATION_FACTOR_MAX;
 use crate::failure::{Exit, Failure};
 use crate::output::Column::{Number, State, Text};
-use crate::output::{
-    Format, Output, Table, any_format, is_interactive, one_line, print_error, table_json_or_jsonl,
-};
-use crate::text::{number_from, number_in, parse_bytes, parse_duration, plural};
+use crate::output::{Format, Output, any_format, is_interactive, one_line, print_error, table_json_or_jsonl};
+use crate::text::{number_from, number_in, parse_bytes, parse_ms, plural};
 use crate::time::{format_time, now_ms};
 
 /// Interval between two checks for leaders of a new topic.
@@ -205,12 +203,7 @@ async fn create(args: CreateArgs, verbosity: Verbosity) -> Result<(), Failure> {
 
 async fn list(args: ListArgs, verbosity: Verbosity) -> Result<(), Failure> {
     let connection = Connection::open(&args.connect).await?;
-    let topics = connection
-        .client
-        .unstable()
-        .list_topics()
-        .await
-        .map_err(|error| connection.failure("list topics", &error))?;
+    let topics = connection.list_topics().await?;
     let rows: Vec<TopicRow> = if args.wide {
         let topics = connection.topics(topics.into_iter().map(|topic| topic.name).collect()).await?;
         let servers = connection.servers().await?;
@@ -218,22 +211,11 @@ async fn list(args: ListArgs, verbosity: Verbosity) -> Result<(), Failure> {
     } else {
         topics.into_iter().map(TopicRow::new).collect()
     };
-    let mut out = Output::new();
-    match args.output {
-        Format::Json => out.json(&rows)?,
-        Format::Jsonl => rows.iter().try_for_each(|row| out.json_line(row))?,
-        Format::Raw => rows.iter().try_for_each(|row| out.line(&row.name))?,
-        Format::Table => {
-            let mut columns = vec![Text("TOPIC"), Number("PARTITIONS"), Number("REPLICAS")];
-            if args.wide {
-                columns.extend([Number("RECORDS"), Number("SIZE"), State("STATE")]);
-            }
-            let mut table = Table::new(&columns);
-            rows.iter().for_each(|row| table.row(row.cells()));
-            table.write(&mut out)?;
-        }
+    let mut columns = vec![Text("TOPIC"), Number("PARTITIONS"), Number("REPLICAS")];
+    if args.wide {
+        columns.extend([Number("RECORDS"), Number("SIZE"), State("STATE")]);
     }
-    out.flush()?;
+    Output::new().print_table(args.output, &rows, &columns, TopicRow::cells)?;
     if rows.is_empty() && args.output == Format::Table {
         verbosity.status(&connection.explain_empty("topics"));
     }
@@ -246,13 +228,7 @@ async fn describe(args: DescribeArgs) -> Result<(), Failure> {
         .run(async || {
             let topic = connection.topic(&args.topic).await?;
             let description = TopicDescription::new(&topic, &connection.servers().await?);
-            let mut out = args.watch.output()?;
-            match args.output {
-                Format::Json => out.json(&description)?,
-                Format::Jsonl => out.json_line(&description)?,
-                Format::Table | Format::Raw => description.write(&mut out)?,
-            }
-            out.flush()
+            args.watch.output()?.print(args.output, &description, |out| description.write(out))
         })
         .await
 }
@@ -457,10 +433,6 @@ fn or_default(parse: fn(&str) -> Result<u64, String>) -> impl Fn(&str) -> Result
         "default" => Ok(Setting::Default),
         _ => parse(text).map(Setting::Value),
     }
-}
-
-fn parse_ms(text: &str) -> Result<u64, String> {
-    parse_duration(text).map(|age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX))
 }
 
 impl TopicSettingArgs {

@@ -21,7 +21,7 @@ use crate::commands::connection::Connection;
 use crate::failure::{Exit, Failure};
 use crate::interrupt::Interrupt;
 use crate::output::Column::Text;
-use crate::output::{Format, Output, Table, any_format, is_interactive};
+use crate::output::{Format, Output, any_format, is_interactive};
 use crate::time::format_time;
 
 /// Maximum number of bytes that are read from a password file. The server refuses longer passwords.
@@ -138,18 +138,9 @@ async fn list(args: ListArgs) -> Result<(), Failure> {
     let connection = Connection::open(&args.connect).await?;
     let users = connection.call("list users", v1::ListUsersRequest {}).await?.users;
     let rows: Vec<UserRow> = users.iter().map(UserRow::new).collect();
-    let mut out = Output::new();
-    match args.output {
-        Format::Json => out.json(&rows)?,
-        Format::Jsonl => rows.iter().try_for_each(|row| out.json_line(row))?,
-        Format::Raw => rows.iter().try_for_each(|row| out.line(row.user))?,
-        Format::Table => {
-            let mut table = Table::new(&[Text("USER"), Text("PASSWORD SET")]);
-            rows.iter().for_each(|row| table.row([row.user.to_owned(), row.password_set_at.clone()]));
-            table.write(&mut out)?;
-        }
-    }
-    out.flush()
+    let columns = [Text("USER"), Text("PASSWORD SET")];
+    Output::new()
+        .print_table(args.output, &rows, &columns, |row| [row.user.to_owned(), row.password_set_at.clone()])
 }
 
 async fn delete(args: DeleteArgs, verbosity: Verbosity) -> Result<(), Failure> {

@@ -30,12 +30,8 @@ struct Version {
 /// Prints the version.
 pub(crate) fn run(args: &VersionArgs) -> Result<(), Failure> {
     let version = Version { version: VERSION, commit: COMMIT, target: env!("BUILT_FOR_TARGET") };
-    let mut out = Output::new();
-    if args.output == Format::Json {
-        out.json(&version)?;
-    } else {
+    Output::new().print(args.output, &version, |out| {
         let commit = version.commit.map_or_else(String::new, |commit| format!("{commit}, "));
-        out.line(&format!("varve {} ({commit}{})", version.version, version.target))?;
-    }
-    out.flush()
+        out.line(&format!("varve {} ({commit}{})", version.version, version.target))
+    })
 }

@@ -179,15 +179,7 @@ fn kind(role: &Role) -> (&'static str, Option<&NodeUri>) {
 }
 
 fn write(shown: &[ShownItem], format: Format) -> Result<(), Failure> {
-    let mut out = Output::new();
-    match format {
-        Format::Json => out.json(&shown)?,
-        Format::Jsonl => shown.iter().try_for_each(|shown| out.json_line(shown))?,
-        Format::Table | Format::Raw => {
-            for line in shown.iter().flat_map(ShownItem::lines) {
-                out.line(&one_line(&line))?;
-            }
-        }
-    }
-    out.flush()
+    Output::new().print_list(format, shown, |out| {
+        shown.iter().flat_map(ShownItem::lines).try_for_each(|line| out.line(&one_line(&line)))
+    })
 }

@@ -128,18 +128,15 @@ pub(crate) async fn run(args: HealthArgs) -> Result<(), Failure> {
 /// # Errors
 /// If the cluster is not healthy.
 fn print(args: &HealthArgs, health: &ClusterHealth) -> Result<(), Failure> {
-    let mut out = args.watch.output()?;
-    if args.output == Format::Json {
-        out.json(health)?;
-    } else {
+    args.watch.output()?.print(args.output, health, |out| {
         out.state_line(health.state())?;
         health.details().iter().try_for_each(|line| out.line(line))?;
         if let Some(affected) = health.affected_partitions.as_ref().filter(|affected| !affected.is_empty()) {
             out.line("")?;
-            partitions_table(affected).write(&mut out)?;
+            partitions_table(affected).write(out)?;
         }
-    }
-    out.flush()?;
+        Ok(())
+    })?;
     if health.healthy {
         return Ok(());
     }
@@ -163,8 +160,7 @@ async fn affected_partitions(
     connection: &Connection,
     health: &ClusterHealth,
 ) -> Result<Vec<AffectedPartition>, Failure> {
-    let topics = connection.client.unstable().list_topics().await;
-    let topics = topics.map_err(|error| connection.failure("list topics", &error))?;
+    let topics = connection.list_topics().await?;
     let listed: u32 = topics.iter().map(|topic| topic.partitions).sum();
     let mut names: Vec<String> = topics.into_iter().map(|topic| topic.name).collect();
     if health.partitions > listed {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use varve_client::{GroupConsumer, OffsetReset, Rebalance, TopicPartition};
 
-use super::{ConsumeRun, read_from};
+use super::ConsumeRun;
 use crate::failure::{Exit, Failure};
 use crate::output::stdout_closed;
 use crate::text::plural;
@@ -20,7 +20,7 @@ impl ConsumeRun<'_> {
         let topic = self.args.topic.clone();
         let verbosity = self.verbosity;
         let builder = self.connection.client.group(group).topics([&topic]).client_id("varve consume");
-        let builder = builder.from(read_from(self.args.from, self.started_ms)).on_rebalance(move |change| {
+        let builder = builder.from(self.args.from.read_from(self.started_ms)).on_rebalance(move |change| {
             let (verb, partitions) = match change {
                 Rebalance::Assigned(partitions) => ("reading", partitions),
                 Rebalance::Revoked(partitions) | Rebalance::Lost(partitions) => {

@@ -19,7 +19,7 @@ use crate::time::format_time;
 /// A topic in `topic list`.
 #[derive(Debug, Serialize)]
 pub(crate) struct TopicRow {
-    pub(crate) name: String,
+    name: String,
     id: String,
     partitions: usize,
     replication_factor: u32,
