@@ -55,8 +55,7 @@ async fn watch_servers_sends_a_heartbeat_each_second() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unforwarded_request_fails_with_the_leader_address() {
-    let cluster = TestCluster::start(3).await;
-    cluster.create(3).await;
+    let cluster = TestCluster::three_with_topic().await;
     let leader = cluster.leader().await;
     let follower = (1..=3).find(|number| *number != leader).unwrap();
     // The topic is created before each replica has heard from the leader.
@@ -71,8 +70,7 @@ async fn unforwarded_request_fails_with_the_leader_address() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn produce_stream_through_a_follower_keeps_its_order() {
-    let cluster = TestCluster::start(3).await;
-    cluster.create(3).await;
+    let cluster = TestCluster::three_with_topic().await;
     let leader = cluster.leader().await;
     let follower = (1..=3).find(|number| *number != leader).unwrap();
     stream_in_order(&cluster, follower).await;
@@ -81,8 +79,7 @@ async fn produce_stream_through_a_follower_keeps_its_order() {
 /// The node that serves the client does not know yet that the leader has crashed.
 #[tokio::test(flavor = "multi_thread")]
 async fn produce_stream_waits_for_the_next_leader() {
-    let mut cluster = TestCluster::start(3).await;
-    cluster.create(3).await;
+    let mut cluster = TestCluster::three_with_topic().await;
     let leader = cluster.leader().await;
     let follower = (1..=3).find(|number| *number != leader).unwrap();
     let addr = cluster.member(leader).node.rpc_addr();
@@ -115,8 +112,7 @@ async fn stream_in_order(cluster: &TestCluster, through: usize) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn acknowledged_records_survive_leader_crashes() {
-    let mut cluster = TestCluster::start(3).await;
-    cluster.create(3).await;
+    let mut cluster = TestCluster::three_with_topic().await;
     let mut written = Vec::new();
     for round in 0..3 {
         let leader = cluster.leader().await;
@@ -142,8 +138,7 @@ async fn acknowledged_records_survive_leader_crashes() {
 /// Two of three nodes are down, so that no new leader can be elected.
 #[tokio::test(flavor = "multi_thread")]
 async fn dead_leader_is_not_reported() {
-    let mut cluster = TestCluster::start(3).await;
-    cluster.create(3).await;
+    let mut cluster = TestCluster::three_with_topic().await;
     let one = v1::CreateTopicRequest {
         name: "single".to_owned(),
         partitions: 3,
@@ -176,8 +171,7 @@ async fn dead_leader_is_not_reported() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leadership_avoids_a_full_disk() {
-    let cluster = TestCluster::start(3).await;
-    cluster.create(3).await;
+    let cluster = TestCluster::three_with_topic().await;
     cluster.produce(1, "before").await;
     let preferred = cluster.number_of(cluster.describe(TOPIC).await.partitions[0].replicas[0]).unwrap();
     cluster.transfer(TOPIC, 0, preferred).await;
@@ -228,8 +222,7 @@ async fn new_partitions_avoid_a_full_disk() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stopped_node_transfers_leadership_and_keeps_its_id() {
-    let mut cluster = TestCluster::start(3).await;
-    cluster.create(3).await;
+    let mut cluster = TestCluster::three_with_topic().await;
     cluster.produce(1, "first").await;
     let leader = cluster.leader().await;
     let id = cluster.member(leader).node.identity().clone();
@@ -368,8 +361,7 @@ async fn bootstrapping_node_is_starting_and_not_uninitialized() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn bootstrap_fails_if_gossip_shows_a_cluster() {
-    let mut cluster = TestCluster::start(3).await;
-    cluster.create(3).await;
+    let mut cluster = TestCluster::three_with_topic().await;
     cluster.produce(1, "kept").await;
     // It lost its disk, but is still configured to bootstrap.
     cluster.kill_and_wait_for_leader(1).await;
@@ -383,8 +375,7 @@ async fn bootstrap_fails_if_gossip_shows_a_cluster() {
 /// Both have acknowledged records, so no server decides which one ends.
 #[tokio::test(flavor = "multi_thread")]
 async fn second_cluster_is_reported_until_an_operator_replaces_it() {
-    let mut cluster = TestCluster::start(3).await;
-    cluster.create(3).await;
+    let mut cluster = TestCluster::three_with_topic().await;
     cluster.kill_and_wait_for_leader(1).await;
     cluster.gossip.partition(&["node-2", "node-3"]);
     let settings = NodeConfig { bootstrap: true, ..cluster.settings(1) };
@@ -417,8 +408,7 @@ async fn second_cluster_is_reported_until_an_operator_replaces_it() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leadership_is_not_transferred_to_a_replica_that_lags() {
-    let cluster = TestCluster::start(3).await;
-    cluster.create(3).await;
+    let cluster = TestCluster::three_with_topic().await;
     cluster.transfer(TOPIC, 0, 3).await;
     // Node 1 is the first choice, and still answers heartbeats.
     let blocked = cluster.disks[&1].block(OpKind::Write);

@@ -22,8 +22,7 @@ async fn every_node_reports_a_full_disk() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn lagging_replica_is_reported_with_its_lag() {
-    let cluster = TestCluster::start(3).await;
-    cluster.create(3).await;
+    let cluster = TestCluster::three_with_topic().await;
     cluster.transfer(TOPIC, 0, 1).await;
     cluster.transfer("", 0, 1).await;
     cluster.until_healthy().await;

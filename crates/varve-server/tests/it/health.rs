@@ -62,8 +62,7 @@ async fn a_node_whose_disk_failed_is_alive_but_not_ready() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn restarted_node_is_ready_once_its_replicas_have_caught_up() {
-    let mut cluster = TestCluster::start(3).await;
-    cluster.create(3).await;
+    let mut cluster = TestCluster::three_with_topic().await;
     cluster.stop(3).await;
     let large = "x".repeat(100_000);
     let mut committed = 0;
@@ -112,8 +111,7 @@ async fn node_with_a_lost_disk_is_ready_once_its_replicas_have_been_replaced() {
 /// Without node 2, the partition has no majority, and so its lost files are not copied again.
 #[tokio::test(flavor = "multi_thread")]
 async fn unopened_replica_makes_the_node_unready_and_the_cluster_unhealthy() {
-    let mut cluster = TestCluster::start(3).await;
-    cluster.create(3).await;
+    let mut cluster = TestCluster::three_with_topic().await;
     cluster.produce(1, "a").await;
     cluster.transfer(TOPIC, 0, 1).await;
     cluster.stop(3).await;

@@ -68,8 +68,7 @@ async fn recover_controller(cluster: &mut TestCluster, lost: &[u64]) {
 /// A cluster that has lost the servers 2 and 3. Server 1 has continued without them. It has a record and the offset of
 /// a consumer group.
 async fn continue_without_majority() -> TestCluster {
-    let mut cluster = TestCluster::start(3).await;
-    cluster.create(3).await;
+    let mut cluster = TestCluster::three_with_topic().await;
     // From now on, everything that is committed is on the servers 1 and 3.
     cluster.kill_and_wait_for_leader(2).await;
     cluster.produce(1, "kept").await;
@@ -218,8 +217,7 @@ async fn lost_servers_that_return_together_stop() {
 /// The topic cannot be deleted.
 #[tokio::test(flavor = "multi_thread")]
 async fn partition_of_consumer_groups_without_any_replica_starts_again() {
-    let mut cluster = TestCluster::start(3).await;
-    cluster.create(3).await;
+    let mut cluster = TestCluster::three_with_topic().await;
     commit(&client(&cluster).await, GROUP, 0).await;
     cluster.until_healthy().await;
     let first_shard = PathBuf::from("/data/partitions/0000000002");

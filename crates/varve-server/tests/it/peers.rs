@@ -28,7 +28,7 @@ use varve_types::Reason;
 
 use crate::certificates::{Certificates, connect};
 use crate::security::{addr, assert_stream_breaks, cluster, log, start_secured, start_with_revocation_list};
-use crate::support::{TOPIC, config, env_on, refused, stream_from, values, within};
+use crate::support::{TOPIC, config, env_on, refused, start_node, stream_from, values, within};
 use crate::test_cluster::until;
 
 /// A peer client of node 2 with this certificate.
@@ -268,7 +268,7 @@ async fn clients_cannot_lock_out_a_node_that_joins() {
     // Half of them are reserved for nodes.
     settings.listener.connections_max = 4;
     certificates.secure(&mut settings);
-    let node = within(Node::start(env_on(&FaultyDisk::new(1)), settings)).await.unwrap();
+    let node = start_node(settings).await;
     let connect_client = async |name: &str| cluster(&node, certificates.client(name)).await;
     let mut open = [connect_client("writer").await, connect_client("reader").await];
     // The node has counted a connection once it answers on it.

@@ -150,8 +150,7 @@ async fn new_instance_of_a_named_producer_fences_the_old_one() {
 /// They learn of it from the metadata.
 #[tokio::test(flavor = "multi_thread")]
 async fn every_server_rejects_the_old_instance_of_a_named_producer() {
-    let cluster = TestCluster::start(3).await;
-    cluster.create(3).await;
+    let cluster = TestCluster::three_with_topic().await;
     let mut log = cluster.any().log.clone();
     let name = || v1::InitProducerRequest { name: "billing".to_owned(), ..Default::default() };
     let old = within(log.init_producer(name())).await.unwrap().into_inner();

@@ -31,13 +31,13 @@ use varve_types::{ApiError, Reason, meta};
 
 use crate::certificates::{Certificates, client_tls, connect, connect_with};
 use crate::peers::start_three;
-use crate::support::{TOPIC, config, consume_from, env_on, refused, stream_from, values, within};
+use crate::support::{TOPIC, config, consume_from, env_on, refused, start_node, stream_from, values, within};
 use crate::test_cluster::until;
 
 pub(crate) async fn start_secured(certificates: &Certificates) -> Node {
     let mut settings = config();
     certificates.secure(&mut settings);
-    within(Node::start(env_on(&FaultyDisk::new(1)), settings)).await.unwrap()
+    start_node(settings).await
 }
 
 /// Starts a node with a revocation list, which [`Certificates::revoke`] replaces.
@@ -45,7 +45,7 @@ pub(crate) async fn start_with_revocation_list(certificates: &Certificates) -> N
     let mut security = certificates.security("node-1");
     security.tls.crl = Some(certificates.revoke(&certificates.client("someone")));
     let settings = NodeConfig { security: Some(security), ..config() };
-    within(Node::start(env_on(&FaultyDisk::new(1)), settings)).await.unwrap()
+    start_node(settings).await
 }
 
 /// Returns once the connection of a stream was closed.
@@ -283,7 +283,7 @@ async fn clients_are_not_nodes_if_both_use_the_same_ca() {
     let mut settings = config();
     certificates.secure(&mut settings);
     settings.security.as_mut().unwrap().tls.peer.ca = certificates.path("peer-ca.pem");
-    let node = within(Node::start(env_on(&FaultyDisk::new(1)), settings)).await.unwrap();
+    let node = start_node(settings).await;
     let mut nobody = cluster(&node, certificates.client("nobody")).await;
     let create = || v1::CreateTopicRequest { name: TOPIC.to_owned(), ..Default::default() };
     refused(within(nobody.create_topic(create())).await, Reason::PermissionDenied);
@@ -381,7 +381,7 @@ async fn policy_of_the_book_allows_only_root_to_use_log_v1() {
         let mut settings = config();
         certificates.secure(&mut settings);
         settings.security.as_mut().unwrap().acl.model = Some(certificates.path("model.conf"));
-        let node = within(Node::start(env_on(&FaultyDisk::new(1)), settings)).await.unwrap();
+        let node = start_node(settings).await;
         let client = async |name| {
             LogClient::new(within(connect(&addr(&node), certificates.client(name))).await.unwrap())
         };
@@ -513,7 +513,7 @@ async fn rejected_certificates_are_explained() {
     let mut security = certificates.security("node-1");
     security.tls.crl = Some(certificates.revoke(&revoked));
     settings.security = Some(security);
-    let node = within(Node::start(env_on(&FaultyDisk::new(1)), settings)).await.unwrap();
+    let node = start_node(settings).await;
     let addr = addr(&node);
     let connect_error = async |files: TlsFiles| match within(connect(&addr, files)).await {
         Err(HandshakeError::Refused { reason }) => reason,
@@ -659,7 +659,7 @@ async fn silent_slow_and_invalid_connections_are_closed() {
     // The other clients must complete their handshakes in this time.
     settings.listener.first_byte_timeout = Duration::from_secs(5);
     certificates.secure(&mut settings);
-    let node = within(Node::start(env_on(&FaultyDisk::new(1)), settings)).await.unwrap();
+    let node = start_node(settings).await;
     let pause = Duration::from_millis(50);
     // A TLS record with an impossible length, and an incomplete one.
     let huge = &b"\x16\x03\x03\xff\xff\x01\xff\xff\xff"[..];
@@ -705,7 +705,7 @@ async fn host_with_unfinished_handshakes_does_not_lock_out_others() {
     let mut settings = config();
     settings.listener.pending_max = PENDING_MAX;
     certificates.secure(&mut settings);
-    let node = within(Node::start(env_on(&FaultyDisk::new(1)), settings)).await.unwrap();
+    let node = start_node(settings).await;
     let tls = client_tls(certificates.client("root"));
     let hello = client_hello(&tls).await;
     let begin_handshake = async || {
@@ -744,7 +744,7 @@ async fn clients_without_a_certificate_take_no_connections_from_others() {
     settings.listener.connections_max = CONNECTIONS_MAX;
     settings.listener.pending_max = 2 * CONNECTIONS_MAX;
     certificates.secure(&mut settings);
-    let node = within(Node::start(env_on(&FaultyDisk::new(1)), settings)).await.unwrap();
+    let node = start_node(settings).await;
     let anonymous = ClientTls::anonymous(certificates.path("ca.pem"), None).unwrap();
     let mut open = Vec::new();
     // The last ones replace the first ones.
@@ -766,7 +766,7 @@ async fn one_client_takes_at_most_half_of_the_connections() {
     // Half of them are reserved for nodes.
     settings.listener.connections_max = 8;
     certificates.secure(&mut settings);
-    let node = within(Node::start(env_on(&FaultyDisk::new(1)), settings)).await.unwrap();
+    let node = start_node(settings).await;
     let files = certificates.client("writer");
     let get_servers = async |files: &TlsFiles| {
         let mut client = cluster(&node, files.clone()).await;
@@ -867,7 +867,7 @@ async fn tls_handshake_may_take_longer_than_the_detection_of_the_protocol() {
     let mut settings = config();
     settings.listener.preface_timeout = Duration::ZERO;
     certificates.secure(&mut settings);
-    let node = within(Node::start(env_on(&FaultyDisk::new(1)), settings)).await.unwrap();
+    let node = start_node(settings).await;
     let mut client = cluster(&node, certificates.client("root")).await;
     within(client.get_servers(v1::GetServersRequest {})).await.unwrap();
 }

@@ -19,8 +19,7 @@ fn linearizable_tail() -> v1::GetTailRequest {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn isolated_leader_neither_acknowledges_nor_serves_linearizable_reads() {
-    let cluster = TestCluster::start(3).await;
-    cluster.create(3).await;
+    let cluster = TestCluster::three_with_topic().await;
     assert_eq!(cluster.produce(1, "before").await, 0);
     let old = cluster.leader().await;
     let others: Vec<usize> = (1..=3).filter(|number| *number != old).collect();
@@ -85,8 +84,7 @@ async fn isolated_leader_neither_acknowledges_nor_serves_linearizable_reads() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn isolated_follower_serves_its_records_and_catches_up() {
-    let cluster = TestCluster::start(3).await;
-    cluster.create(3).await;
+    let cluster = TestCluster::three_with_topic().await;
     cluster.produce(1, "before").await;
     let leader = cluster.leader().await;
     let cut = (1..=3).find(|number| *number != leader).unwrap();
@@ -168,8 +166,7 @@ impl UntilTime {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn read_until_a_time_returns_all_records_that_the_leader_had() {
-    let cluster = TestCluster::start(3).await;
-    cluster.create(3).await;
+    let cluster = TestCluster::three_with_topic().await;
     cluster.produce(1, "before").await;
     let leader = cluster.leader().await;
     let cut = (1..=3).find(|number| *number != leader).unwrap();

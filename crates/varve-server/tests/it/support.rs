@@ -73,6 +73,11 @@ pub(crate) fn env_on(disk: &FaultyDisk) -> Env {
     Env { disk: Arc::new(disk.clone()), telemetry, ..Env::real() }
 }
 
+/// Starts a node on a new in-memory disk, without clients.
+pub(crate) async fn start_node(config: NodeConfig) -> Node {
+    within(Node::start(env_on(&FaultyDisk::new(1)), config)).await.expect("the node starts")
+}
+
 impl TestNode {
     pub(crate) async fn start() -> Self {
         Self::start_with(FaultyDisk::new(1), config()).await

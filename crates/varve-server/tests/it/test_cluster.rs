@@ -77,6 +77,13 @@ impl TestCluster {
         Self::on(Some((dir, BTreeMap::new())), adjust).begin(count).await
     }
 
+    /// The nodes 1 to 3, each with a replica of [`TOPIC`].
+    pub(crate) async fn three_with_topic() -> Self {
+        let cluster = Self::start(3).await;
+        cluster.create(3).await;
+        cluster
+    }
+
     /// A node for each of these wall clocks.
     pub(crate) async fn start_with_clocks(clocks: &[Arc<ManualClock>]) -> Self {
         let mut cluster = Self::on(None, |_| {});

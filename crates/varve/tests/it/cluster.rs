@@ -134,8 +134,7 @@ fn the_context_of_a_running_cluster_is_restored() {
 
 #[test]
 fn a_single_node_is_a_healthy_cluster() {
-    let dir = tempfile::tempdir().unwrap();
-    let server = Server::start(dir.path());
+    let server = Server::temporary();
     server.run(&["topic", "create", "events", "--partitions", "2"]).ok();
     // Leaders are elected after the topic is created.
     server.run(&["cluster", "health", "--wait"]).ok();
@@ -179,8 +178,7 @@ fn a_single_node_is_a_healthy_cluster() {
 
 #[test]
 fn a_server_is_shown_as_in_maintenance_until_that_is_canceled() {
-    let dir = tempfile::tempdir().unwrap();
-    let server = Server::start(dir.path());
+    let server = Server::temporary();
     let state = || server.run(&["cluster", "members", "-o", "json"]).ok().json()[0]["state"].clone();
     server.run(&["cluster", "maintenance", "1", "--for", "4h"]).ok();
     assert_eq!(state(), "maintenance");

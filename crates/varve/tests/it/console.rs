@@ -43,8 +43,7 @@ impl Console {
 
 #[test]
 fn any_address_gets_an_answer() {
-    let dir = tempfile::tempdir().unwrap();
-    let server = Server::start(dir.path());
+    let server = Server::temporary();
     server.produce(&["t"], b"a\n");
     server.run(&["consume", "t", "--group", "billing ", "--from", "start", "-n", "1"]).ok();
     let console = Console::start(&server);
@@ -71,8 +70,7 @@ fn any_address_gets_an_answer() {
 /// librdkafka sends a key to another partition than Java's clients do.
 #[test]
 fn a_key_is_found_in_any_partition() {
-    let dir = tempfile::tempdir().unwrap();
-    let server = Server::start(dir.path());
+    let server = Server::temporary();
     server.run(&["topic", "create", "t", "--partitions", "3"]).ok();
     for partition in ["0", "1", "2"] {
         server.produce(&["t", "--partition", partition, "-K", ":"], b"k:a\nother:b\n");
@@ -88,8 +86,7 @@ fn a_key_is_found_in_any_partition() {
 
 #[test]
 fn forms_keep_invalid_input() {
-    let dir = tempfile::tempdir().unwrap();
-    let server = Server::start(dir.path());
+    let server = Server::temporary();
     server.produce(&["t"], b"a\n");
     let console = Console::start(&server);
     for path in ["/topics/t?from=soon&key=kept", "/group/reset?name=g&topic=a+b&to=kept"] {
@@ -100,8 +97,7 @@ fn forms_keep_invalid_input() {
 
 #[test]
 fn charts_show_what_happened_before_the_console_started() {
-    let dir = tempfile::tempdir().unwrap();
-    let server = Server::start(dir.path());
+    let server = Server::temporary();
     // One batch, so that the records are in the same interval.
     server.produce(&["t", "--linger", "1h"], &b"a\n".repeat(70));
     let console = Console::start(&server);
@@ -111,8 +107,7 @@ fn charts_show_what_happened_before_the_console_started() {
 
 #[test]
 fn a_stopped_cluster_is_explained() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut server = Server::start(dir.path());
+    let mut server = Server::temporary();
     let console = Console::start(&server);
     assert!(console.get("/").starts_with("HTTP/1.1 200 "));
     server.process.kill();
@@ -134,8 +129,7 @@ fn ctrl_c_does_not_reach_the_browser() {
     let browser = programs.path().join("xdg-open");
     std::fs::write(&browser, script).unwrap();
     std::fs::set_permissions(&browser, std::fs::Permissions::from_mode(0o755)).unwrap();
-    let dir = tempfile::tempdir().unwrap();
-    let server = Server::start(dir.path());
+    let server = Server::temporary();
     let path = format!("{}:{}", programs.path().display(), std::env::var("PATH").unwrap());
     let mut command = server.varve(&["console", "--listen", "127.0.0.1:0"]);
     command.env("DISPLAY", ":0").env("PATH", path).stdout(Stdio::piped());

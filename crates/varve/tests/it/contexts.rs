@@ -47,8 +47,7 @@ fn contexts_are_created_selected_and_deleted() {
 #[test]
 fn flags_replace_variables_and_both_replace_the_context() {
     let home = tempfile::tempdir().unwrap();
-    let dir = tempfile::tempdir().unwrap();
-    let server = Server::start(dir.path());
+    let server = Server::temporary();
     let unused = |port: u16| format!("varve://127.0.0.1:{port}");
     let health = |args: &[&str]| at_home(home.path(), &[&["health"], args].concat());
     run(&mut at_home(home.path(), &["context", "create", "good", "--server", &server.address])).ok();
@@ -69,8 +68,7 @@ fn flags_replace_variables_and_both_replace_the_context() {
 
 #[test]
 fn commands_work_without_a_home_directory() {
-    let dir = tempfile::tempdir().unwrap();
-    let server = Server::start(dir.path());
+    let server = Server::temporary();
     let without_home = |args: &[&str]| {
         let mut command = varve(args);
         command.env_remove("XDG_CONFIG_HOME").env_remove("HOME");

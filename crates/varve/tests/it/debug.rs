@@ -10,8 +10,7 @@ use crate::support::{Server, mode, run, varve};
 
 #[test]
 fn the_log_level_of_a_running_server_can_change() {
-    let dir = tempfile::tempdir().unwrap();
-    let server = Server::start(dir.path());
+    let server = Server::temporary();
     assert!(server.run(&["debug", "log-level"]).ok().text().ends_with(": info\n"));
     let changed = server.run(&["debug", "log-level", "info,varve_server=debug"]).ok();
     assert!(changed.text().ends_with(": info,varve_server=debug (before: info)\n"), "{}", changed.text());
@@ -109,8 +108,7 @@ fn debug_commands_require_the_right_to_administer() {
 #[cfg(not(feature = "cpu-profile"))]
 #[test]
 fn a_server_without_cpu_profiles_says_how_to_get_them() {
-    let dir = tempfile::tempdir().unwrap();
-    let server = Server::start(dir.path());
+    let server = Server::temporary();
     let failed = server.run(&["debug", "profile"]).fails(1, "build it with `--features cpu-profile`");
     assert!(!failed.stderr.contains("hint: "), "{}", failed.stderr);
 }

@@ -40,8 +40,7 @@ fn dev_refuses_to_drop_existing_nodes() {
 
 #[test]
 fn dev_does_not_replace_a_requested_port() {
-    let dir = tempfile::tempdir().unwrap();
-    let server = Server::start(dir.path());
+    let server = Server::temporary();
     let home = tempfile::tempdir().unwrap();
     let data = home.path().join("dev");
     let mut dev = varve(&["dev", "--nodes", "1", "--port", server.port(), "--data-dir"]);

@@ -88,8 +88,7 @@ fn errors_about_the_cluster_say_what_to_do() {
 
 #[test]
 fn errors_about_consumer_groups_say_what_to_do() {
-    let dir = tempfile::tempdir().unwrap();
-    let server = Server::start(dir.path());
+    let server = Server::temporary();
     server.produce(&["events"], b"a\n");
     let mut member = server.varve(&["consume", "events", "--group", "readers"]);
     let mut member = Process::spawn(member.stdout(Stdio::null()).stderr(Stdio::null()));

@@ -112,8 +112,7 @@ fn a_server_that_cannot_start_exits_with_6() {
 
 #[test]
 fn an_idle_timeout_exits_with_8() {
-    let dir = tempfile::tempdir().unwrap();
-    let server = Server::start(dir.path());
+    let server = Server::temporary();
     server.produce(&["events"], b"a\n");
     // The timeout also applies while the command waits for the first record.
     let idle = server.run(&["consume", "events", "--follow", "--idle-timeout", "5s"]);

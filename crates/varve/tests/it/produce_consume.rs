@@ -47,8 +47,7 @@ fn produced_records_can_be_consumed() {
 
 #[test]
 fn unusual_input_is_explained() {
-    let dir = tempfile::tempdir().unwrap();
-    let server = Server::start(dir.path());
+    let server = Server::temporary();
     server.run(&["topic", "create", "events"]).ok();
     let empty = server.produce(&["events"], b"");
     assert_eq!(empty.stderr, "nothing was appended: the input is empty\n");
@@ -63,8 +62,7 @@ fn unusual_input_is_explained() {
 
 #[test]
 fn consume_starts_and_stops_at_the_given_positions() {
-    let dir = tempfile::tempdir().unwrap();
-    let server = Server::start(dir.path());
+    let server = Server::temporary();
     server.produce(&["events"], b"0\n1\n2\n3\n4\n");
     let consumed = |args: &[&str]| {
         let mut command = server.varve(&["consume", "events"]);
@@ -98,8 +96,7 @@ fn consume_starts_and_stops_at_the_given_positions() {
 
 #[test]
 fn follow_continues_with_recreated_topics_and_new_partitions() {
-    let dir = tempfile::tempdir().unwrap();
-    let server = Server::start(dir.path());
+    let server = Server::temporary();
     server.produce(&["events"], b"0\n1\n2\n3\n4\n");
     let mut command = server.varve(&["consume", "events", "--follow"]);
     let mut follow = Process::spawn(command.stdout(Stdio::piped()).stderr(Stdio::piped()));
@@ -125,8 +122,7 @@ fn follow_continues_with_recreated_topics_and_new_partitions() {
 
 #[test]
 fn a_group_member_without_a_partition_says_that_it_waits() {
-    let dir = tempfile::tempdir().unwrap();
-    let server = Server::start(dir.path());
+    let server = Server::temporary();
     server.produce(&["events"], b"a\n");
     let join = || {
         let mut command = server.varve(&["consume", "events", "--group", "readers"]);
@@ -151,8 +147,7 @@ fn a_group_member_without_a_partition_says_that_it_waits() {
 
 #[test]
 fn a_group_member_says_how_many_deleted_records_it_skips() {
-    let dir = tempfile::tempdir().unwrap();
-    let server = Server::start(dir.path());
+    let server = Server::temporary();
     server.produce(&["events"], b"0\n1\n2\n3\n4\n5\n6\n7\n");
     let consume = ["consume", "events", "--group", "readers", "-n"];
     let consumed = |flags: &[&str]| run(server.varve(&consume).args(flags)).ok();
@@ -172,8 +167,7 @@ fn a_group_member_says_how_many_deleted_records_it_skips() {
 
 #[test]
 fn trimmed_records_of_a_batch_are_not_consumed() {
-    let dir = tempfile::tempdir().unwrap();
-    let server = Server::start(dir.path());
+    let server = Server::temporary();
     server.produce(&["events", "--linger", "1h"], b"a\nb\nc\n");
     server.run(&["topic", "trim", "events", "--before", "2", "--yes"]).ok();
     for from in [&["--from", "start"][..], &["--from", "0", "--clamp"], &["--from=-9"], &["--from", "1h"]] {
@@ -184,8 +178,7 @@ fn trimmed_records_of_a_batch_are_not_consumed() {
 
 #[test]
 fn keys_and_headers_are_kept_in_all_formats() {
-    let dir = tempfile::tempdir().unwrap();
-    let server = Server::start(dir.path());
+    let server = Server::temporary();
     server.produce(&["events", "-K", ":", "-H", "a=1", "-H", "b=2"], b"k1:v1\nno key\nk2:v:2\n");
     let raw = ["consume", "events", "--print-key", "--print-offset", "--print-headers"];
     assert_eq!(
@@ -217,8 +210,7 @@ fn keys_and_headers_are_kept_in_all_formats() {
 
 #[test]
 fn a_large_record_can_be_restored_from_json() {
-    let dir = tempfile::tempdir().unwrap();
-    let server = Server::start(dir.path());
+    let server = Server::temporary();
     server.run(&["topic", "create", "large", "--record-bytes-max", "8188KiB"]).ok();
     // As JSON, it is larger than any record.
     let value = vec![0xff; 7 * 1024 * 1024];
@@ -273,8 +265,7 @@ fn invalid_records_are_reported_with_their_line_and_file() {
 
 #[test]
 fn all_codecs_and_acks_work() {
-    let dir = tempfile::tempdir().unwrap();
-    let server = Server::start(dir.path());
+    let server = Server::temporary();
     let text: String = (0..1000).map(|line| format!("the same again {line}\n")).collect();
     for codec in ["none", "lz4", "zstd", "snappy", "gzip"] {
         server.produce(&[codec, "-z", codec], text.as_bytes());
@@ -325,8 +316,7 @@ fn records_can_be_as_large_as_the_limit() {
 
 #[test]
 fn partitions_keep_their_order() {
-    let dir = tempfile::tempdir().unwrap();
-    let server = Server::start(dir.path());
+    let server = Server::temporary();
     server.run(&["topic", "create", "many", "-p", "4"]).ok();
     let text: String = (0..4000).map(|line| format!("{}:{line}\n", line % 10)).collect();
     let summary = server.produce(&["many", "-K", ":", "-o", "json"], text.as_bytes()).json();
@@ -350,8 +340,7 @@ fn partitions_keep_their_order() {
 
 #[test]
 fn a_failed_produce_reports_the_acknowledged_records() {
-    let dir = tempfile::tempdir().unwrap();
-    let server = Server::start(dir.path());
+    let server = Server::temporary();
     let input = b"{\"value\": \"a\"}\n{\"value\": \"b\"}\nrubbish\n{\"value\": \"c\"}\n";
     let failed = run_with_input(&mut server.varve(&["produce", "events", "--format", "json"]), input);
     let failed = failed.fails(1, "line 3 of standard input");
@@ -361,8 +350,7 @@ fn a_failed_produce_reports_the_acknowledged_records() {
 
 #[test]
 fn produce_says_why_nothing_is_acknowledged() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut server = Server::start(dir.path());
+    let mut server = Server::temporary();
     let mut command = server.varve(&["produce", "events", "--timeout", "10m"]);
     let mut producer = Process::spawn(command.stdin(Stdio::piped()).stderr(Stdio::piped()));
     let messages = producer.stderr();

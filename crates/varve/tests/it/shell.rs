@@ -10,8 +10,7 @@ use crate::support::{Process, Server, run, varve, write_file};
 
 #[test]
 fn a_closed_pipe_is_success() {
-    let dir = tempfile::tempdir().unwrap();
-    let server = Server::start(dir.path());
+    let server = Server::temporary();
     // More than the buffer of a pipe.
     let text: String = (0..200_000).map(|line| format!("line {line}\n")).collect();
     server.produce(&["events"], text.as_bytes());
@@ -31,8 +30,7 @@ fn a_closed_pipe_is_success() {
 /// For example `varve consume events --follow | grep -m1 done`.
 #[test]
 fn a_command_that_waits_for_records_ends_when_its_output_is_closed() {
-    let dir = tempfile::tempdir().unwrap();
-    let server = Server::start(dir.path());
+    let server = Server::temporary();
     server.produce(&["events"], b"1\n2\n");
     for args in [&["--follow"][..], &["--group", "readers"]] {
         let mut consume = server.varve(&["consume", "events"]);
@@ -63,8 +61,7 @@ fn a_closed_pipe_does_not_hide_that_records_were_not_appended() {
 
 #[test]
 fn a_group_member_commits_and_leaves_when_its_output_is_closed() {
-    let dir = tempfile::tempdir().unwrap();
-    let server = Server::start(dir.path());
+    let server = Server::temporary();
     let text: String = (0..200_000).map(|line| format!("line {line}\n")).collect();
     // Many batches, so that some are printed completely.
     server.produce(&["events", "--batch-bytes", "64KiB"], text.as_bytes());
@@ -84,8 +81,7 @@ fn a_group_member_commits_and_leaves_when_its_output_is_closed() {
 
 #[test]
 fn group_list_shows_the_lag_until_the_offsets_are_deleted() {
-    let dir = tempfile::tempdir().unwrap();
-    let server = Server::start(dir.path());
+    let server = Server::temporary();
     server.produce(&["events"], b"a\nb\nc\n");
     server.run(&["group", "reset", "readers", "--topic", "events", "--to", "1"]).ok();
     let lag = || server.run(&["group", "list", "-o", "json"]).ok().json()[0]["lag_records"].as_u64();
@@ -96,8 +92,7 @@ fn group_list_shows_the_lag_until_the_offsets_are_deleted() {
 
 #[test]
 fn logs_to_a_closed_pipe_do_not_end_a_command() {
-    let dir = tempfile::tempdir().unwrap();
-    let server = Server::start(dir.path());
+    let server = Server::temporary();
     let (reader, writer) = std::io::pipe().unwrap();
     drop(reader);
     let mut list = server.varve(&["-vv", "topic", "list"]);
@@ -119,8 +114,7 @@ fn completion_scripts_exist_for_all_shells() {
 
 #[test]
 fn commands_and_names_are_completed() {
-    let dir = tempfile::tempdir().unwrap();
-    let server = Server::start(dir.path());
+    let server = Server::temporary();
     server.run(&["topic", "create", "events"]).ok();
     server.run(&["topic", "create", "orders"]).ok();
     // As the script for bash calls the program.
@@ -146,8 +140,7 @@ fn commands_and_names_are_completed() {
 /// Bash splits words at colons and equals signs.
 #[test]
 fn bash_completes_after_an_address_and_in_flags_with_values() {
-    let dir = tempfile::tempdir().unwrap();
-    let server = Server::start(dir.path());
+    let server = Server::temporary();
     server.run(&["topic", "create", "events"]).ok();
     let script = run(&mut varve(&["completion", "bash"])).ok();
     // Calls the function of the script as bash does.
@@ -239,8 +232,7 @@ fn records_cannot_control_a_terminal() {
 
 #[test]
 fn a_server_logs_json_without_a_terminal() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut server = Server::start(dir.path());
+    let mut server = Server::temporary();
     assert_eq!(server.ready["message"], "ready");
     assert_eq!(server.ready["version"], env!("CARGO_PKG_VERSION"));
     server.process.signal("INT");
@@ -249,8 +241,7 @@ fn a_server_logs_json_without_a_terminal() {
 
 #[test]
 fn bench_deletes_its_topic() {
-    let dir = tempfile::tempdir().unwrap();
-    let server = Server::start(dir.path());
+    let server = Server::temporary();
     let args =
         ["bench", "--records", "500", "--singles", "5", "--size", "100", "--producers", "2", "-o", "json"];
     let figures = server.run(&args).ok().json();

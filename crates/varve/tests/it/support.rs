@@ -10,6 +10,8 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use tempfile::TempDir;
+
 use crate::pki::Pki;
 
 /// Limits tests that hang. Much longer than any operation takes.
@@ -206,9 +208,18 @@ pub(crate) struct Server {
     pub(crate) ready: serde_json::Value,
     /// Environment variables for clients.
     variables: Vec<(&'static str, String)>,
+    /// The data directory of [`Server::temporary`]. After `process`, so that it is removed after the server is killed.
+    _dir: Option<TempDir>,
 }
 
 impl Server {
+    /// Starts a server whose data is deleted with it.
+    pub(crate) fn temporary() -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let server = Self::start(dir.path());
+        Self { _dir: Some(dir), ..server }
+    }
+
     pub(crate) fn start(dir: &Path) -> Self {
         Self::start_with(dir, &["--rpc-port", "0"])
     }
@@ -236,7 +247,7 @@ impl Server {
                     let event: Option<serde_json::Value> = serde_json::from_slice(&line).ok();
                     if let Some(ready) = event.filter(|event| event["target"] == "varve::ready") {
                         let address = ready["address"].as_str().unwrap().to_owned();
-                        return Self { process, address, ready, variables: Vec::new() };
+                        return Self { process, address, ready, variables: Vec::new(), _dir: None };
                     }
                     output.extend(line);
                 }

@@ -6,8 +6,7 @@ use crate::verify::damage;
 
 #[test]
 fn topics_are_created_altered_and_deleted() {
-    let dir = tempfile::tempdir().unwrap();
-    let server = Server::start(dir.path());
+    let server = Server::temporary();
     assert_eq!(server.run(&["topic", "list", "-o", "raw"]).ok().text(), "");
     assert_eq!(server.run(&["topic", "list"]).ok().stderr, "there are no topics\n");
     let created = server.run(&["topic", "create", "b", "--partitions", "3", "--retention-age", "7d"]).ok();
@@ -48,8 +47,7 @@ fn topics_are_created_altered_and_deleted() {
 
 #[test]
 fn wide_list_shows_sizes_and_states() {
-    let dir = tempfile::tempdir().unwrap();
-    let server = Server::start(dir.path());
+    let server = Server::temporary();
     server.run(&["topic", "create", "events", "--partitions", "2"]).ok();
     server.produce(&["events", "-P", "1"], b"a\nb\n");
     server.run(&["cluster", "health", "--wait"]).ok();
@@ -66,8 +64,7 @@ fn wide_list_shows_sizes_and_states() {
 
 #[test]
 fn delete_requires_a_confirmation() {
-    let dir = tempfile::tempdir().unwrap();
-    let server = Server::start(dir.path());
+    let server = Server::temporary();
     server.run(&["topic", "create", "a"]).ok();
     server.run(&["topic", "delete", "a"]).fails(2, "requires a confirmation");
     assert_eq!(server.run(&["topic", "list", "-o", "raw"]).ok().text(), "a\n");
@@ -76,8 +73,7 @@ fn delete_requires_a_confirmation() {
 
 #[test]
 fn old_records_of_all_partitions_are_deleted() {
-    let dir = tempfile::tempdir().unwrap();
-    let server = Server::start(dir.path());
+    let server = Server::temporary();
     server.run(&["topic", "create", "events", "--partitions", "2"]).ok();
     for partition in ["0", "1"] {
         server.produce(&["events", "-P", partition], b"old\n");

@@ -107,8 +107,7 @@ fn an_interrupted_password_prompt_restores_the_terminal() {
 
 #[test]
 fn a_cluster_without_tls_has_no_users() {
-    let dir = tempfile::tempdir().unwrap();
-    let server = Server::start(dir.path());
+    let server = Server::temporary();
     server.run(&["user", "create", "a", "--generate"]).fails(6, "users need a cluster with TLS");
     server.run(&["user", "list"]).fails(6, "users need a server with TLS");
     server.run(&["user", "delete", "a"]).fails(6, "users need a server with TLS");
