@@ -265,7 +265,7 @@ impl Broker {
     }
 
     /// The nodes whose replicas of a partition report that they do not vote, and cannot begin to do so without a
-    /// leader. They are asked, because a replica that the metadata list as damaged can still vote for some time.
+    /// leader. They are asked, because the metadata only list the damaged replicas that can be replaced.
     async fn non_voters(&self, partition: PartitionId, placement: &Placement) -> Vec<NodeId> {
         let answers = placement.hosting().map(|node| async move {
             let report = self.replica_report(node, partition).await?;
@@ -315,7 +315,7 @@ impl Broker {
             Some(Replica::Open(replica)) => replica,
             _ => return Err(group_error(RaftGroupError::NotLeader { leader: None })),
         };
-        let candidates = self.candidates(&replica.members().map_err(group_error)?, to)?;
+        let candidates = self.candidates(&replica.members(), to)?;
         let mut refusal =
             refused("no other live replica can lead: start a server that has one, or add a replica");
         for node in candidates {
@@ -399,9 +399,9 @@ impl Broker {
 
     /// Asks the other voters one after another to lead, until one does.
     async fn hand_over_replica(&self, replica: Partition, serving: &BTreeSet<NodeId>) {
-        let Ok(members) = replica.members() else { return };
+        let members = replica.members();
         for node in self.successors_at_stop(&members, serving) {
-            if let Ok(Ok(())) = timeout(TRANSFER_TIMEOUT, hand_over(&replica, Some(node))).await {
+            if let Ok(Ok(())) = timeout(TRANSFER_TIMEOUT, hand_over(&replica, node)).await {
                 return;
             }
         }

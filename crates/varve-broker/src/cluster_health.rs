@@ -56,12 +56,11 @@ pub struct NodeReport {
     pub lagging_replicas: u32,
     /// The first of them.
     pub lagging: Vec<FollowerLag>,
-    /// The number of its replicas that could not be opened.
+    /// The number of its replicas that could not be opened, or were closed because they are damaged.
     pub unopened_replicas: u32,
     /// The first of them.
     pub unopened: Vec<UnopenedReplica>,
-    /// The first partitions of its damaged replicas that are not yet reported to the controller. That can take long: such
-    /// a replica stays in its group while the group needs it.
+    /// The first partitions whose replica is damaged and continues, because it is the only one.
     pub damaged: Vec<PartitionId>,
     /// The partitions that it was the last to lead, and that have no leader now.
     pub leaderless: Vec<PartitionId>,
@@ -142,11 +141,9 @@ impl Broker {
         let (unopened_replicas, unopened) = count_and_list(unopened);
         let node = self.view.this();
         let disk_full = self.view.metadata.is_disk_full();
-        let state = self.view.state();
-        let is_reported = |id| state.placement(id).is_none_or(|placement| placement.damaged.contains(&node));
         let damaged = topics.values().flat_map(|topic| topic.replicas()).filter_map(|(_, id, replica)| {
             let is_damaged = matches!(replica, Replica::Open(partition) if partition.damage().is_some());
-            (is_damaged && !is_reported(id)).then_some(id)
+            is_damaged.then_some(id)
         });
         let damaged = damaged.take(LISTED_MAX).collect();
         NodeReport {
@@ -235,8 +232,10 @@ impl HealthInput<'_> {
         problems.extend(full.map(|report| {
             format!("the disk of {} is full: it accepts no records", self.server(report.node))
         }));
-        problems.extend(summary.damaged.first.iter().flat_map(|id| self.damaged(*id)));
-        problems.extend(self.reports.iter().flat_map(|report| self.damaged_voters(report)));
+        let one = "has a damaged replica, which is being replaced";
+        let many = "have damaged replicas, which are being replaced";
+        problems.extend(partitions(&summary.damaged, one, many));
+        problems.extend(self.reports.iter().flat_map(|report| self.damaged(report)));
         problems.extend(self.reports.iter().flat_map(|report| self.unopened(report)));
         let one = "has fewer live replicas than it should";
         let many = "have fewer live replicas than they should";
@@ -266,35 +265,10 @@ impl HealthInput<'_> {
         report.unopened.iter().map(describe).collect()
     }
 
-    fn damaged(&self, id: PartitionId) -> Vec<String> {
-        let Some(placement) = self.metadata.placement(id) else { return Vec::new() };
-        let topic = self.metadata.partition_name(id).and_then(|(name, _)| self.metadata.topic(name));
-        let factor = topic.map_or(0, |topic| topic.replication_factor as usize);
-        // A group can change its members while a majority of them is intact. Of two members, the intact one continues
-        // alone. New replicas that replace others are not members yet.
-        let members = placement.hosting().count().min(factor);
-        let damaged = placement.damaged.len();
-        let can_change = damaged * 2 < members || (damaged, members) == (1, 2) || placement.recovering;
-        let outlook = match can_change {
-            true => "will be replaced",
-            false => "cannot be replaced without a majority of intact replicas",
-        };
-        let name = partition(self.metadata, id);
-        let describe = |node: &NodeId| {
-            format!("{name} has a damaged replica on {}, which {outlook}", self.server(*node))
-        };
-        placement.damaged.iter().map(describe).collect()
-    }
-
-    /// The damaged replicas of a node that still vote.
-    fn damaged_voters(&self, report: &NodeReport) -> Vec<String> {
+    fn damaged(&self, report: &NodeReport) -> Vec<String> {
         let server = self.server(report.node);
-        let describe = |id: &PartitionId| {
-            let name = partition(self.metadata, *id);
-            format!(
-                "{name} has a damaged replica on {server}, which will be replaced once the others have a majority"
-            )
-        };
+        let describe =
+            |id: &PartitionId| format!("{} has damaged records on {server}", partition(self.metadata, *id));
         report.damaged.iter().map(describe).collect()
     }
 
@@ -397,7 +371,7 @@ fn partition(metadata: &Metadata, id: PartitionId) -> String {
 
 #[cfg(test)]
 mod tests {
-    use varve_controller::{Command, HEALTH_LISTED_MAX};
+    use varve_controller::HEALTH_LISTED_MAX;
     use varve_types::Reason;
 
     use super::*;
@@ -450,71 +424,6 @@ mod tests {
             "2 replicas lack records: topic a partition 0 on server 2 (), topic a partition 0 on server 3 ()",
         ];
         assert_eq!(input.problems(Some(first)), expected);
-    }
-
-    /// A cluster with four servers.
-    fn four_servers() -> Metadata {
-        let mut metadata = Metadata::default();
-        for node in 1..=4 {
-            metadata.apply(&register(&format!("node-{node}"))).unwrap();
-        }
-        metadata
-    }
-
-    /// Creates a topic with one partition on the first three servers. Returns the partition.
-    fn create(metadata: &mut Metadata, topic: &str, replication_factor: u32) -> PartitionId {
-        let alive = [1, 2, 3].map(NodeId::new).to_vec();
-        metadata.apply(&create_topic(topic, 1, replication_factor, alive)).unwrap();
-        metadata.topic(topic).unwrap().partitions[0]
-    }
-
-    fn damage(metadata: &mut Metadata, id: PartitionId, node: NodeId) {
-        metadata.apply(&Command::Report { node, leading: Vec::new(), damaged: vec![id] }).unwrap();
-    }
-
-    /// Checks the descriptions of a partition's damaged replicas.
-    fn check_damaged(metadata: &Metadata, id: PartitionId, count: usize, expected: &str) {
-        let input = HealthInput {
-            metadata,
-            summary: &Health::default(),
-            down_for: &BTreeMap::new(),
-            reports: &[],
-            silent: &[],
-            missing_voters: None,
-        };
-        let described = input.damaged(id);
-        assert_eq!(described.len(), count, "{described:?}");
-        assert!(described.iter().all(|problem| problem.contains(expected)), "{described:?}");
-    }
-
-    #[test]
-    fn only_replica_of_a_partition_cannot_be_replaced() {
-        let mut metadata = four_servers();
-        let cases = [
-            ("single", 1, "which cannot be replaced"),
-            ("pair", 2, "which will be replaced"),
-            ("replicated", 3, "which will be replaced"),
-        ];
-        for (topic, replication_factor, expected) in cases {
-            let id = create(&mut metadata, topic, replication_factor);
-            let node = metadata.placement(id).unwrap().replicas[0];
-            damage(&mut metadata, id, node);
-            check_damaged(&metadata, id, 1, expected);
-        }
-    }
-
-    /// The controller has begun to replace the first one before it knew of the second.
-    #[test]
-    fn most_replicas_of_a_partition_cannot_be_replaced() {
-        let mut metadata = four_servers();
-        let id = create(&mut metadata, "events", 3);
-        let [first, second, third, new] = [1, 2, 3, 4].map(NodeId::new);
-        damage(&mut metadata, id, first);
-        let replicas = vec![second, third, new];
-        metadata.apply(&Command::PlaceReplicas { partition: id, replicas, generation: 0 }).unwrap();
-        check_damaged(&metadata, id, 1, "which will be replaced");
-        damage(&mut metadata, id, second);
-        check_damaged(&metadata, id, 2, "which cannot be replaced");
     }
 
     #[test]

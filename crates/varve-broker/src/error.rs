@@ -32,7 +32,6 @@ pub(crate) fn produce_error(error: ProduceError, at: impl fmt::Display) -> ApiEr
             too_large(Reason::BatchTooLarge, message, size_bytes as u64, max_bytes as u64)
         }
         ProduceError::DiskFull => api(Reason::DiskFull).retry_after(DISK_FULL_RETRY),
-        ProduceError::Damaged(damage) => data_loss(message, &damage),
         ProduceError::Stopped(reason) => stopped(message, &reason),
         ProduceError::ShuttingDown => api(Reason::ShuttingDown),
         ProduceError::Internal(_) => api(Reason::Internal),
@@ -160,10 +159,11 @@ pub(crate) fn open_error(error: &OpenReplicaError, at: impl fmt::Display) -> Api
         }
         OpenReplicaError::Storage(OpenError::Stopped(reason)) => stopped(message, reason),
         _ if error.is_disk_full() => ApiError::new(Reason::DiskFull, message).retry_after(DISK_FULL_RETRY),
-        OpenReplicaError::Failed { .. } => ApiError::new(Reason::NoLeader, message),
-        OpenReplicaError::Read(varve_storage::ReadError::Damaged(damage)) => data_loss(message, damage),
-        OpenReplicaError::Storage(OpenError::File(_))
-        | OpenReplicaError::Read(varve_storage::ReadError::File(_)) => file_error(&message),
+        OpenReplicaError::Failed { .. } | OpenReplicaError::Replaced { .. } => {
+            ApiError::new(Reason::NoLeader, message)
+        }
+        OpenReplicaError::Storage(OpenError::Damaged(damage)) => data_loss(message, damage),
+        OpenReplicaError::Storage(OpenError::File(_)) => file_error(&message),
         _ => ApiError::new(Reason::Internal, message),
     }
 }
@@ -309,7 +309,6 @@ mod tests {
             (ProduceError::CommitUnknown, Reason::CommitUnknown),
             (ProduceError::TooLarge { size_bytes: 2, max_bytes: 1 }, Reason::BatchTooLarge),
             (ProduceError::DiskFull, Reason::DiskFull),
-            (ProduceError::Damaged(damage()), Reason::DataLoss),
             (ProduceError::Stopped(failed()), Reason::StorageStopped),
             (ProduceError::Stopped(StopReason::Closed), Reason::CommitUnknown),
             (ProduceError::ShuttingDown, Reason::ShuttingDown),
@@ -367,7 +366,7 @@ mod tests {
             assert_eq!(error.reason, Reason::DataLoss);
             assert_eq!(error.get(meta::FILE), Some("partitions/0000000007"));
         }
-        let damaged = OpenReplicaError::Read(varve_storage::ReadError::Damaged(damage()));
+        let damaged = OpenReplicaError::from(damage());
         assert_eq!(open_error(&damaged, AT).reason, Reason::DataLoss);
     }
 

@@ -194,13 +194,7 @@ impl Source {
         bytes_max: usize,
     ) -> Result<BoundedRead, ApiError> {
         match self {
-            Self::Local { replica, .. } if from > replica.progress().high_watermark => {
-                // A damaged replica that has left its group gets no more records: the reader would wait forever.
-                match replica.damage().filter(|_| !replica.participates()) {
-                    Some(damage) => Err(target.read_error(ReadError::Damaged(damage))),
-                    None => Ok(BoundedRead::EMPTY),
-                }
-            }
+            Self::Local { replica, .. } if from > replica.progress().high_watermark => Ok(BoundedRead::EMPTY),
             Self::Local { replica, .. } => {
                 replica.read_within(from, until, bytes_max).await.map_err(|error| target.read_error(error))
             }
@@ -292,8 +286,7 @@ impl Broker {
     }
 
     /// Repeats a read on the other nodes, one after another, if it has failed with `error` because a replica is damaged
-    /// or unreadable. Even a replica that is known to be damaged can have these records. A client that forbids
-    /// forwarding tries the other replicas itself.
+    /// or unreadable. A client that forbids forwarding tries the other replicas itself.
     ///
     /// # Errors
     /// `error`, unless a node has failed for another reason: that one may still have the records.
@@ -719,15 +712,11 @@ fn payload_bytes(record: &Record) -> usize {
 #[cfg(test)]
 mod tests {
     use std::net::Ipv4Addr;
-    use std::path::Path;
 
     use futures::FutureExt;
     use tokio::time::pause;
     use varve_authz::{Model, Policy};
-    use varve_env::Env;
-    use varve_env::disk::FaultyDisk;
-    use varve_replica::{Acks, PartitionSettings, Produce};
-    use varve_storage::{Storage, StorageConfig};
+    use varve_replica::{Acks, Produce};
     use varve_types::{BatchBuilder, HeaderRef, NodeId, RATIO_EXEMPT_BYTES};
 
     use super::*;
@@ -951,23 +940,6 @@ mod tests {
         within(broker.produce(&anyone(), &target, produce(b"value", Acks::Quorum))).await.unwrap();
         let denied = read_piece(&mut reader).await.unwrap_err();
         assert_eq!(denied.reason, Reason::PermissionDenied);
-    }
-
-    #[tokio::test]
-    async fn reader_does_not_wait_for_a_later_offset_of_a_damaged_replica() {
-        let cluster = TestCluster::start(1).await;
-        cluster.create_topic("events", 1).await;
-        let target = cluster.any().topics.known("events").unwrap().partition(0).unwrap();
-        let env = Env { disk: Arc::new(FaultyDisk::new(2)), ..Env::real() };
-        let storage = Storage::open(&env, Path::new("/data"), StorageConfig::default()).unwrap();
-        let id = target.id();
-        let settings = PartitionSettings::default();
-        let replica = Partition::open_damaged(&env, &storage, id, settings).await.unwrap();
-        let begun = within(begin_read(&target, &replica, &read_from(5).start)).await;
-        assert_eq!(begun.unwrap_err().reason, Reason::DataLoss);
-        let mut source = Source::Local { follower: replica.follow(), replica };
-        let error = source.read(&target, Offset::new(5), None, 1).await.unwrap_err();
-        assert_eq!(error.reason, Reason::DataLoss);
     }
 
     #[tokio::test]

@@ -178,7 +178,7 @@ pub(crate) struct ReplicaReport {
     pub(crate) size: Option<ReplicaSize>,
     /// Whether it could not be opened, or is damaged.
     pub(crate) has_failed: bool,
-    /// Whether it is damaged, or its files are lost.
+    /// Whether it is closed because it is damaged, or its files are lost.
     pub(crate) is_damaged: bool,
     /// Whether it votes in its group; `None` if it does not participate.
     pub(crate) votes: Option<bool>,
@@ -207,11 +207,11 @@ impl ReplicaReport {
             high_watermark: progress.high_watermark,
             size_bytes,
         };
-        let votes = replica.participates().then(|| replica.is_voter());
+        let votes = (!replica.has_stopped()).then(|| replica.is_voter());
         let leads = (progress.leader == Some(this)).then_some(progress.term);
-        let is_damaged = status.damage.is_some();
+        let has_failed = status.damage.is_some();
         let last = status.last.map(|last| (last.term, last.index));
-        Self { size: Some(size), has_failed: is_damaged, is_damaged, votes, leads, last }
+        Self { size: Some(size), has_failed, is_damaged: false, votes, leads, last }
     }
 }
 

@@ -113,14 +113,8 @@ pub(crate) const OPENING_MAX: usize = 8;
 /// each time, it examines all partitions.
 pub(crate) const OPENING_QUEUE_MAX: usize = 64;
 
-/// How many times a damaged copy of the metadata is quarantined automatically. Then an operator has to check the disk.
-pub const METADATA_QUARANTINES_MAX: usize = 3;
-
 /// How often the state of the disk and the controller is checked.
 pub const CHECK_INTERVAL: Duration = Duration::from_millis(250);
-
-/// How long a leader that has found damage in its log waits for another replica to take over.
-pub(crate) const DAMAGED_HAND_OVER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long a stopping node tries to transfer one leadership to one node before it tries the next.
 pub(crate) const TRANSFER_TIMEOUT: Duration = Duration::from_millis(1500);

@@ -17,15 +17,14 @@ use varve_types::{ApiError, Batch, NodeId, Offset, PartitionId, Reason};
 use crate::broker::Broker;
 use crate::fetch::{ReadMemory, begin_read, log_end, tail};
 use crate::forward::{
-    BatchHead, BeginReadAnswer, BrokerRequest, FetchAnswer, LogRange, ReadStart, ReplicaReport, decode,
-    encode_head,
+    BatchHead, BeginReadAnswer, BrokerRequest, FetchAnswer, LogRange, ReplicaReport, decode, encode_head,
 };
 use crate::groups::GroupRequest;
 use crate::limits::{PEER_FETCH_BUDGET_BYTES, PEER_POLL_MAX, STREAM_PIECE_BYTES_MAX};
 use crate::local_topics::{Replica, TopicPartition};
 use crate::memory_budget::{Client, ClientBudget, MemoryBudget, with_memory};
 use crate::produce::{BatchSize, local_outcome};
-use crate::route::{RECOVERY_TIMEOUT, check_participation};
+use crate::route::RECOVERY_TIMEOUT;
 use crate::shutdown::Shutdown;
 
 /// Answers the requests that arrive on peer connections. A clone is another handle.
@@ -118,7 +117,8 @@ async fn serve(
         }
         BrokerRequest::BeginRead { partition, start } => {
             let (target, replica) = readable_replica(broker, partition).await?;
-            start_read(broker, &target, &replica, &start).await?
+            let next = begin_read(&target, &replica, &start).await?;
+            encode_answer(BeginReadAnswer { next, range: LogRange::of(&replica) })
         }
         BrokerRequest::Fetch { partition, from, until, bytes_max, wait_ms } => {
             // This node may have been restarted since the read began.
@@ -128,7 +128,7 @@ async fn serve(
             if wait_ms > 0 {
                 wait_for_records(broker, &target, &replica, from, Duration::from_millis(wait_ms)).await?;
             }
-            fetch(broker, &target, &replica, from, until, bytes_max, budget).await?
+            fetch(&target, &replica, from, until, bytes_max, budget).await?
         }
         BrokerRequest::LogEnd { partition } => {
             let (_, replica) = local_replica(broker, partition)?;
@@ -140,7 +140,6 @@ async fn serve(
         }
         BrokerRequest::Trim { partition, before } => {
             let (target, replica) = local_replica(broker, partition)?;
-            check_participation(broker, &target, &replica)?;
             encode_answer(broker.trim_local(&target, &replica, before).await?)
         }
         BrokerRequest::TransferLeadership { partition, to } => {
@@ -202,7 +201,6 @@ async fn append(
     replica: &Partition,
     produce: Produce,
 ) -> Result<Payload, ApiError> {
-    check_participation(broker, target, replica)?;
     let size = BatchSize::of(&produce.batch);
     let outcome = async {
         broker.check_epoch(&produce.batch)?;
@@ -211,24 +209,8 @@ async fn append(
     Ok(encode_answer(local_outcome(target, size, outcome).await.map_err(|failed| failed.error)?))
 }
 
-/// Begins a read for another node.
-async fn start_read(
-    broker: &Broker,
-    target: &TopicPartition,
-    replica: &Partition,
-    start: &ReadStart,
-) -> Result<Payload, ApiError> {
-    let next = begin_read(target, replica, start).await;
-    if next.as_ref().is_err_and(|error| error.reason == Reason::DataLoss) {
-        // Another replica may have the records.
-        check_participation(broker, target, replica)?;
-    }
-    Ok(encode_answer(BeginReadAnswer { next: next?, range: LogRange::of(replica) }))
-}
-
 /// Reads batches for another node.
 async fn fetch(
-    broker: &Broker,
     target: &TopicPartition,
     replica: &Partition,
     from: Offset,
@@ -238,8 +220,6 @@ async fn fetch(
 ) -> Result<Payload, ApiError> {
     let range = LogRange::of(replica);
     if from >= range.high_watermark {
-        // A damaged replica that has left its group gets no more records: the reader would wait for them forever.
-        check_participation(broker, target, replica)?;
         return Ok(encode_answer(FetchAnswer { range, batches: Vec::new(), too_large: None }));
     }
     let mut memory = ReadMemory::new(budget.clone(), bytes_max.min(STREAM_PIECE_BYTES_MAX));
@@ -293,56 +273,14 @@ async fn wait_for_records(
 
 #[cfg(test)]
 mod tests {
-    use std::path::Path;
-
-    use varve_controller::Command;
-    use varve_env::Env;
-    use varve_env::disk::FaultyDisk;
-    use varve_replica::{Acks, Consistency, PartitionSettings};
-    use varve_storage::{Storage, StorageConfig};
+    use varve_replica::{Acks, Consistency};
     use varve_types::{BatchBuilder, Compression, Timestamp};
 
     use super::*;
-    use crate::fetch::FetchRequest;
-    use crate::forward::OutOfRange;
-    use crate::test_cluster::{TestCluster, anyone, produce, register, within};
+    use crate::test_cluster::{TestCluster, anyone, produce, within};
 
     fn budget() -> ClientBudget {
         MemoryBudget::new(PEER_FETCH_BUDGET_BYTES).share_of(Client::Peer(2))
-    }
-
-    #[tokio::test]
-    async fn damaged_replica_leaves_requests_to_the_other_replicas() {
-        let cluster = TestCluster::start(1).await;
-        cluster.create_topic("events", 1).await;
-        let broker = cluster.any();
-        let target = broker.topics.known("events").unwrap().partition(0).unwrap();
-        let partition = target.id();
-        let env = Env { disk: Arc::new(FaultyDisk::new(2)), ..Env::real() };
-        let storage = Storage::open(&env, Path::new("/data"), StorageConfig::default()).unwrap();
-        let opened = Partition::open_damaged(&env, &storage, partition, PartitionSettings::default()).await;
-        let damaged = opened.unwrap();
-        let read_end = async || {
-            fetch(broker, &target, &damaged, Offset::default(), None, 1, &budget()).await.unwrap_err().reason
-        };
-        let begin_later = async || {
-            let start = FetchRequest::from_offset(Offset::new(5), OutOfRange::Refuse).start;
-            within(start_read(broker, &target, &damaged, &start)).await.unwrap_err().reason
-        };
-        let append_one = async || {
-            let batch = produce(b"value", Acks::Quorum);
-            within(append(broker, &target, &damaged, batch)).await.unwrap_err().reason
-        };
-        let answers = [read_end().await, begin_later().await, append_one().await];
-        assert_eq!(answers, [Reason::DataLoss; 3]);
-
-        within(broker.topics.change_metadata(register("node-2"))).await.unwrap();
-        let replicas = vec![broker.view.this(), NodeId::new(2)];
-        let place = Command::PlaceReplicas { partition, replicas, generation: 0 };
-        within(broker.topics.change_metadata(place)).await.unwrap();
-        assert_eq!(read_end().await, Reason::NoLeader, "the reader continues with another replica");
-        assert_eq!(begin_later().await, Reason::NoLeader, "the reader begins with another replica");
-        assert_eq!(append_one().await, Reason::NoLeader, "the producer continues with another leader");
     }
 
     /// It may lack records that other replicas have committed, even if its whole log is committed.
@@ -378,7 +316,7 @@ mod tests {
             .unwrap();
         let (target, replica) = broker.topics.local.open_replicas().remove(0);
         let budget = budget();
-        let read = |bytes_max| fetch(broker, &target, &replica, Offset::default(), None, bytes_max, &budget);
+        let read = |bytes_max| fetch(&target, &replica, Offset::default(), None, bytes_max, &budget);
         assert!(within(read(bytes - 1)).await.unwrap().len_bytes() < 1_000, "the answer only has its size");
         let unsent = budget.try_reserve(PEER_FETCH_BUDGET_BYTES).unwrap();
         let mut waiting = Box::pin(read(bytes));

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
-use varve_replica::{Partition, ReadError};
+use varve_replica::Partition;
 use varve_types::{ApiError, NodeId, PartitionId, Reason, Term, meta};
 
 use crate::access::RequestContext;
@@ -131,18 +131,14 @@ impl<'a> Router<'a> {
         self.broker.remote(leader)
     }
 
-    /// A replica to read from: that of this node, if it is sound, else the leader's or any other.
+    /// A replica to read from: that of this node, if it is complete, else the leader's or any other.
     ///
     /// # Errors
     /// As [`Router::leader`].
     pub(crate) async fn replica_to_read(&mut self) -> Result<Route, ApiError> {
         let local = match self.target.replica() {
-            // A damaged or incomplete replica only serves requests that cannot be forwarded.
-            Replica::Open(replica)
-                if !self.may_forward || (replica.damage().is_none() && replica.is_voter()) =>
-            {
-                replica.clone()
-            }
+            // A stopped or incomplete replica only serves requests that cannot be forwarded.
+            Replica::Open(replica) if !self.may_forward || self.target.replica().votes() => replica.clone(),
             _ => return self.leader_or_other_replica().await,
         };
         if let Ok(Ok(())) = timeout(RECOVERY_TIMEOUT, local.recovered()).await {
@@ -224,21 +220,6 @@ pub(crate) fn is_misrouted(error: &ApiError) -> bool {
     )
 }
 
-/// Fails if this node's replica is damaged and has left its group. If other nodes have replicas, they continue without
-/// it, and the error makes the sender look for another leader.
-pub(crate) fn check_participation(
-    broker: &Broker,
-    target: &TopicPartition,
-    replica: &Partition,
-) -> Result<(), ApiError> {
-    let Some(damage) = replica.damage().filter(|_| !replica.participates()) else { return Ok(()) };
-    if broker.has_other_replicas(target) {
-        let message = format!("{target}: the replica on node {} is damaged", broker.view.this());
-        return Err(ApiError::new(Reason::NoLeader, message));
-    }
-    Err(target.read_error(ReadError::Damaged(damage)))
-}
-
 impl Broker {
     /// The leader of a partition; `None` while there is none. If this node has the only replica and it has failed,
     /// returns it as the leader, so that it reports its error.
@@ -262,7 +243,7 @@ impl Broker {
             Some(leader) => return Ok(self.remote(leader)),
             None => {}
         }
-        let has_failed = replica.damage().is_some() || replica.has_stopped();
+        let has_failed = replica.has_stopped();
         if !has_failed && replica.is_voter() {
             return Ok(None);
         }

@@ -23,9 +23,9 @@ use crate::broker::Broker;
 use crate::cluster::next_change;
 use crate::error::produce_error;
 use crate::limits::CHANGE_TIMEOUT;
-use crate::local_topics::{LocalTopics, Replica, Topic, TopicPartition};
+use crate::local_topics::{LocalTopics, Topic, TopicPartition};
 use crate::replicas::ShardOpener;
-use crate::route::{Route, Router, check_participation};
+use crate::route::{Route, Router};
 
 /// How long a request waits until a newly elected leader serves the shard.
 const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -149,11 +149,8 @@ impl<T: ShardService> Coordinator<T> {
     /// This node's replica of a shard.
     ///
     /// # Errors
-    /// `NO_LEADER` if this node has none; `DATA_LOSS` if it is damaged, and no other node has one.
-    pub(crate) fn local(&self, broker: &Broker, shard: &TopicPartition) -> Result<Arc<T>, ApiError> {
-        if let Replica::Open(replica) = shard.replica() {
-            check_participation(broker, shard, replica)?;
-        }
+    /// `NO_LEADER` if this node has none.
+    pub(crate) fn local(&self, shard: &TopicPartition) -> Result<Arc<T>, ApiError> {
         let id = shard.id();
         self.shards().get(&id).map(|running| Arc::clone(&running.shard)).ok_or_else(|| {
             let message = format!("this server has no replica of the {}'s shard", T::State::KEY_NOUN);
@@ -197,7 +194,7 @@ impl<T: ShardService> Coordinator<T> {
         let mut router = Router::new(broker, ctx, shard);
         loop {
             let answer = match router.leader().await? {
-                Route::Local(_) => match self.local(broker, router.target()) {
+                Route::Local(_) => match self.local(router.target()) {
                     Ok(shard) => serve(shard).await,
                     Err(error) => Err(error),
                 },

@@ -208,6 +208,12 @@ impl TestCluster {
         self.brokers.values().next().unwrap()
     }
 
+    /// Whether the first node has a quarantined replica of a partition.
+    pub(crate) fn is_quarantined(&self, id: varve_types::PartitionId) -> bool {
+        let name = format!("{:010}.quarantined-", id.get());
+        self.disks[&self.any().view.this()].files().iter().any(|path| path.to_string_lossy().contains(&name))
+    }
+
     /// The replicas of the first node.
     pub(crate) fn replica_store(&self) -> ReplicaStore {
         let broker = self.any();

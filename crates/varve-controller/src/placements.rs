@@ -32,7 +32,7 @@ pub struct Placement {
     pub leader: Option<NodeId>,
     /// The term of the last reported leader.
     pub term: Term,
-    /// Nodes with a damaged replica.
+    /// Nodes whose replica has stopped because it is damaged, and has to be replaced.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub damaged: BTreeSet<NodeId>,
     /// A new replica that does not catch up, as the leader has reported.
@@ -82,6 +82,14 @@ impl Placement {
     pub(crate) fn requires(&self, node: NodeId) -> bool {
         let is_required = |members: &[NodeId]| members.len() <= 2 && members.contains(&node);
         self.has_known_members() && is_required(self.members()) && is_required(&self.replicas)
+    }
+
+    /// Whether the replicas on these nodes have all committed entries, and can continue without the others.
+    #[must_use]
+    pub fn can_continue_with(&self, nodes: &[NodeId]) -> bool {
+        let members = self.members();
+        members.iter().filter(|member| nodes.contains(member)).count() * 2 > members.len()
+            || nodes.iter().any(|node| self.requires(*node))
     }
 
     /// Whether these nodes may be able to elect a leader without the others.

@@ -1,8 +1,8 @@
 //! [`CommandLog`]: a replicated log of commands and the state machine that applies them.
 
 use crate::erased_arc::ErasedArc;
+use crate::partition::open_log;
 use crate::raft::{CommandApplier, RaftGroup, Responses};
-use crate::replica::open_log;
 use crate::{
     CommandLogSettings, FollowerState, OpenReplicaError, Partition, Peers, ProduceError, Progress,
     RaftGroupError, RaftMembers, RaftSettings,
@@ -99,19 +99,12 @@ impl<S: StateMachine> CommandLog<S> {
         settings: CommandLogSettings,
     ) -> Result<Self, OpenReplicaError> {
         let log = open_log(env, storage, id, settings.log.clone()).await?;
-        let damaged = |damage| OpenReplicaError::Read(varve_storage::ReadError::Damaged(damage));
-        if let Some(damage) = log.damage() {
-            return Err(damaged(damage));
-        }
         let (publish, state) = watch::channel(Arc::new(initial.clone()));
         let responses = Responses::new();
         let unsupported = Arc::new(OnceLock::new());
         let commands =
             CommandApplier::new(initial, publish, Arc::clone(&responses), Arc::clone(&unsupported), settings);
-        let started =
-            RaftGroup::start(env, storage, id, peers, group, log.clone(), Some(Box::new(commands))).await;
-        // The start may have found damage that opening the log does not detect.
-        let group = started.map_err(|error| log.damage().map_or(error, damaged))?;
+        let group = RaftGroup::start(env, storage, id, peers, group, log, Some(Box::new(commands))).await?;
         let partition = Partition::of_commands(env, Arc::clone(&group));
         Ok(Self { group: group.into(), partition, responses, unsupported, state })
     }

@@ -26,6 +26,12 @@ pub enum OpenReplicaError {
         /// The partition.
         id: PartitionId,
     },
+    /// The controller knows that the replica is damaged. It is never opened again.
+    #[error("the replica of partition {id} is damaged and is being replaced")]
+    Replaced {
+        /// The partition.
+        id: PartitionId,
+    },
     /// The log or its snapshot lacks entries that were durable here.
     #[error("partition {id} has lost durable data on this node: {reason}")]
     DataLost {
@@ -51,23 +57,33 @@ pub enum OpenReplicaError {
     /// Consensus could not start.
     #[error("cannot start consensus: {0}")]
     Consensus(String),
-    /// The log could not be read.
-    #[error("cannot read the log: {0}")]
-    Read(#[from] varve_storage::ReadError),
+}
+
+impl From<Damage> for OpenReplicaError {
+    fn from(damage: Damage) -> Self {
+        Self::Storage(OpenError::Damaged(damage))
+    }
 }
 
 impl OpenReplicaError {
-    /// Whether the replica's data is lost, damaged or unreadable, so that opening it again fails in the same way.
+    /// The damage that was found in the log, if that is the error.
+    #[must_use]
+    pub fn damage(&self) -> Option<&Damage> {
+        match self {
+            Self::Storage(OpenError::Damaged(damage)) => Some(damage),
+            _ => None,
+        }
+    }
+
+    /// Whether the replica's data is lost, damaged or unreadable, so that a new copy has to replace it.
     #[must_use]
     pub fn is_damage(&self) -> bool {
         match self {
             Self::FilesMissing { .. }
             | Self::DataLost { .. }
-            | Self::Storage(OpenError::DamagedFile { .. })
-            | Self::Read(varve_storage::ReadError::Damaged(_)) => true,
-            Self::Storage(OpenError::File(error)) | Self::Read(varve_storage::ReadError::File(error)) => {
-                error.is_disk_failure()
-            }
+            | Self::Replaced { .. }
+            | Self::Storage(OpenError::Damaged(_) | OpenError::DamagedFile { .. }) => true,
+            Self::Storage(OpenError::File(error)) => error.is_disk_failure(),
             _ => false,
         }
     }
@@ -140,9 +156,6 @@ pub enum ProduceError {
     /// The disk is full.
     #[error("the disk is full: free some space, and appends resume by themselves")]
     DiskFull,
-    /// The log is damaged.
-    #[error("the log is damaged: {0}")]
-    Damaged(Damage),
     /// The storage engine has stopped after a failed write. The entry may have been appended or not.
     #[error("storage has stopped: {0}")]
     Stopped(StopReason),
@@ -172,9 +185,6 @@ pub enum RaftGroupError {
     /// The change may have been made or not.
     #[error("the outcome is unknown: read the group's members to see whether it changed")]
     Unknown,
-    /// The replica is damaged and does not participate in its group.
-    #[error("the replica is damaged and does not participate in its group")]
-    Damaged,
     /// The replica has stopped.
     #[error("the replica has stopped")]
     Stopped,

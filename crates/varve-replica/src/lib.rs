@@ -21,7 +21,6 @@ mod raft;
 #[cfg(any(test, feature = "testing"))]
 mod raw_commands;
 mod read;
-mod replica;
 mod settings;
 mod shared_read;
 mod status;

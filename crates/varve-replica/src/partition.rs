@@ -2,8 +2,7 @@
 
 use crate::erased_arc::ErasedArc;
 use crate::produce::{CommitWaiter, Pending, Proposal};
-use crate::raft::{Peers, Proposer, RaftGroup, last_known_state};
-use crate::replica::{Replica, open_log};
+use crate::raft::{Peers, Proposer, RaftGroup};
 use crate::settings::{IN_FLIGHT_BATCH_BYTES_MIN, IN_FLIGHT_BYTES_MAX, PartitionSettings};
 use crate::status::CommitState;
 use crate::{
@@ -18,7 +17,8 @@ use std::time::Duration;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use varve_env::Env;
 use varve_storage::{
-    self as storage, BoundedRead, Damage, Entry, LogId, PartitionLog, Storage, TimestampedOffset,
+    self as storage, BoundedRead, Damage, Entry, LogId, OpenError, PartitionConfig, PartitionLog, Storage,
+    TimestampedOffset,
 };
 use varve_types::{NodeId, Offset, PartitionId, Timestamp};
 
@@ -34,7 +34,7 @@ pub struct Partition {
 #[derive(Debug)]
 struct Shared {
     env: Env,
-    replica: Replica,
+    group: Arc<RaftGroup>,
     /// The queue of the proposer. It needs no limit of its own, because `in_flight_bytes` limits the batches. Boxed,
     /// because tokio reserves memory for 32 items.
     proposals: mpsc::UnboundedSender<Box<Proposal>>,
@@ -48,11 +48,10 @@ struct Shared {
 
 impl Partition {
     /// Opens the partition's log, or creates it, and joins its group: with the other voters of a new group, or as a
-    /// learner that waits for its leader. A damaged replica also opens: it serves the undamaged records, rejects
-    /// produces, and does not participate in the group.
+    /// learner that waits for its leader.
     ///
     /// # Errors
-    /// If the files cannot be read or written, or are missing although this node has voted in the group.
+    /// If the files cannot be read or written, are damaged, or are missing although this node has voted in the group.
     pub async fn join(
         env: &Env,
         storage: &Storage,
@@ -64,63 +63,23 @@ impl Partition {
         let producers_max = settings.log.producers_max;
         let log = open_log(env, storage, id, settings.log).await?;
         log.set_retention(settings.retention);
-        let member = if log.damage().is_some() {
-            None
-        } else {
-            match RaftGroup::start(env, storage, id, peers, group, log.clone(), None).await {
-                Ok(group) => Some(group),
-                // The start has read a damaged entry.
-                Err(_) if log.damage().is_some() => None,
-                Err(error) => return Err(error),
-            }
-        };
-        let Some(group) = member else {
-            return Ok(Self::read_only(env, log, Some(peers.node())).await);
-        };
+        let group = RaftGroup::start(env, storage, id, peers, group, log, None).await?;
         let (proposals, queue) = mpsc::unbounded_channel();
         let proposer = Proposer::new(Arc::clone(&group), producers_max);
         drop(varve_env::spawn_task(proposer.run(queue)));
-        Ok(Self::new(env, Replica::Member(group), proposals))
-    }
-
-    /// Opens a partition that is known to be damaged, even if opening the log does not detect it. The replica serves
-    /// the undamaged records, rejects produces, and does not participate in its group.
-    ///
-    /// # Errors
-    /// As for [`Partition::join`].
-    pub async fn open_damaged(
-        env: &Env,
-        storage: &Storage,
-        id: PartitionId,
-        settings: PartitionSettings,
-    ) -> Result<Self, OpenReplicaError> {
-        let log = open_log(env, storage, id, settings.log).await?;
-        log.mark_damaged();
-        // The end of the log may be damaged too, so only the saved position shows what is committed.
-        Ok(Self::read_only(env, log, None).await)
-    }
-
-    /// A replica with a damaged log: it has no proposer, and serves the records that are known to be committed. If
-    /// `this_node` is set and is the only voter, these are all records.
-    async fn read_only(env: &Env, log: PartitionLog, this_node: Option<NodeId>) -> Self {
-        let damaged_log = log.clone();
-        let state = env.blocking.run(move || last_known_state(&damaged_log, this_node)).await;
-        log.set_log_start(state.progress.log_start_offset);
-        let replica = Replica::ReadOnly { log, state: watch::Sender::new(state) };
-        let (proposals, _) = mpsc::unbounded_channel();
-        Self::new(env, replica, proposals)
+        Ok(Self::new(env, group, proposals))
     }
 
     /// A partition that holds commands: it has no proposer, and rejects records.
     pub(crate) fn of_commands(env: &Env, group: Arc<RaftGroup>) -> Self {
         let (proposals, _) = mpsc::unbounded_channel();
-        Self::new(env, Replica::Member(group), proposals)
+        Self::new(env, group, proposals)
     }
 
-    fn new(env: &Env, replica: Replica, proposals: mpsc::UnboundedSender<Box<Proposal>>) -> Self {
+    fn new(env: &Env, group: Arc<RaftGroup>, proposals: mpsc::UnboundedSender<Box<Proposal>>) -> Self {
         let shared = Shared {
             env: env.clone(),
-            replica,
+            group,
             proposals,
             in_flight_bytes: Arc::new(Semaphore::new(IN_FLIGHT_BYTES_MAX)),
             turn: tokio::sync::Mutex::default(),
@@ -133,25 +92,22 @@ impl Partition {
     /// their order.
     ///
     /// # Errors
-    /// If the partition is shutting down, or this replica is damaged.
+    /// If the partition is shutting down.
     pub async fn enqueue(&self, produce: Produce) -> Result<Pending, RejectedProduce> {
         let size_bytes = produce.batch.size_bytes().max(IN_FLIGHT_BATCH_BYTES_MIN);
         let size_bytes = u32::try_from(size_bytes).unwrap_or(u32::MAX);
         let acquired = Arc::clone(&self.shared.in_flight_bytes).acquire_many_owned(size_bytes).await;
         let Ok(in_flight_bytes) = acquired else {
-            let error = self.fatal_damage().map_or(ProduceError::ShuttingDown, ProduceError::Damaged);
-            return Err(RejectedProduce { error, produce: Some(produce) });
+            return Err(RejectedProduce { error: ProduceError::ShuttingDown, produce: Some(produce) });
         };
-        let Ok(group) = self.shared.replica.group() else {
-            return Err(RejectedProduce { error: self.closed(), produce: Some(produce) });
-        };
+        let group = self.group();
         let timer = group.metrics().start_timer();
         let (answer, outcome) = oneshot::channel();
         let proposal = Box::new(Proposal { produce, answer: Some(answer), in_flight_bytes, timer });
         if let Err(refused) = self.shared.proposals.send(proposal) {
             refused.0.finish(Err(self.closed()));
         }
-        let commit = CommitWaiter { state: self.shared.replica.watch(), log: self.log().clone() };
+        let commit = CommitWaiter { state: self.group().state().subscribe(), log: self.log().clone() };
         Ok(Pending { outcome, commit })
     }
 
@@ -184,19 +140,18 @@ impl Partition {
     /// High watermark, log start, leader and term.
     #[must_use]
     pub fn progress(&self) -> Progress {
-        self.shared.replica.progress()
+        self.group().progress()
     }
 
     /// Returns once the high watermark has caught up with what was committed before this replica started. Until then it
-    /// may be lower than readers have already seen. Requires a leader, so the caller sets a timeout. A damaged replica
-    /// that has left its group returns at once.
+    /// may be lower than readers have already seen. Requires a leader, so the caller sets a timeout.
     ///
     /// # Errors
     /// If the partition shuts down first.
     pub async fn recovered(&self) -> Result<(), ReadError> {
-        let Replica::Member(group) = &self.shared.replica else { return Ok(()) };
+        let group = self.group();
         if group.has_stopped() {
-            return if self.log().damage().is_some() { Ok(()) } else { Err(ReadError::ShuttingDown) };
+            return Err(ReadError::ShuttingDown);
         }
         if group.has_applied_entry_as_leader() {
             self.shared.is_recovered.store(true, Ordering::Release);
@@ -214,7 +169,7 @@ impl Partition {
     /// Watches the high watermark, log start, leader and term.
     #[must_use]
     pub fn follow(&self) -> ProgressWatcher {
-        ProgressWatcher(self.shared.replica.watch())
+        ProgressWatcher(self.group().state().subscribe())
     }
 
     /// Reads whole committed batches, starting with the one that contains `from`, up to about `max_bytes` but at least
@@ -249,11 +204,13 @@ impl Partition {
         until: Option<Offset>,
         max_bytes: usize,
     ) -> Result<BoundedRead, ReadError> {
-        let Progress { high_watermark, leader, .. } = self.progress();
-        // A damaged replica that has left its group knows no leader.
-        if from >= high_watermark && leader.is_none() {
-            self.check_undamaged(from).await?;
+        // This error lets the reader continue with another replica.
+        if self.has_stopped()
+            && let Some(damage) = self.damage()
+        {
+            return Err(ReadError::Damaged(damage));
         }
+        let high_watermark = self.progress().high_watermark;
         self.check_range(from)?;
         let until = until.map_or(high_watermark, |until| until.min(high_watermark));
         if from >= until { Ok(BoundedRead::EMPTY) } else { self.read_log(from, until, max_bytes).await }
@@ -264,19 +221,11 @@ impl Partition {
     /// # Errors
     /// If this replica cannot provide that consistency, for example without a leader.
     pub async fn barrier(&self, consistency: Consistency) -> Result<Offset, ReadError> {
-        match (consistency, &self.shared.replica) {
-            (Consistency::Committed, _) => {}
-            (Consistency::Linearizable, Replica::ReadOnly { .. }) => {
-                return Err(ReadError::NotLeader { leader: None });
-            }
-            (Consistency::Linearizable, Replica::Member(group)) => {
-                group.barrier().await.map_err(|error| match error {
-                    RaftGroupError::NotLeader { leader } => ReadError::NotLeader { leader },
-                    // A damaged replica has left its group.
-                    _ if self.log().damage().is_some() => ReadError::NotLeader { leader: None },
-                    _ => ReadError::ShuttingDown,
-                })?;
-            }
+        if consistency == Consistency::Linearizable {
+            self.group().barrier().await.map_err(|error| match error {
+                RaftGroupError::NotLeader { leader } => ReadError::NotLeader { leader },
+                _ => ReadError::ShuttingDown,
+            })?;
         }
         Ok(self.progress().high_watermark)
     }
@@ -344,10 +293,10 @@ impl Partition {
     /// # Errors
     /// If this replica does not lead, the disk is full, or the outcome is unknown.
     pub async fn trim(&self, before: Offset) -> Result<Offset, ProduceError> {
-        let group = match self.shared.replica.group() {
-            Ok(group) if !group.has_stopped() => group,
-            _ => return Err(self.closed()),
-        };
+        let group = self.group();
+        if group.has_stopped() {
+            return Err(self.closed());
+        }
         let term = group.leading().ok_or_else(|| ProduceError::NotLeader { leader: group.leader() })?;
         let Progress { high_watermark, log_start_offset, .. } = self.progress();
         // Only committed records can be deleted.
@@ -367,15 +316,12 @@ impl Partition {
 
     /// If this replica leads, deletes the records that retention does not keep at time `now` (see
     /// [`Peers::retention_time`]), on all replicas. Returns the new log start offset if it has changed. Any replica also
-    /// deletes its segments that earlier trims have left. Does nothing if this replica is damaged.
+    /// deletes its segments that earlier trims have left.
     ///
     /// # Errors
     /// As for [`Partition::trim`].
     pub async fn apply_retention(&self, now: Timestamp) -> Result<Option<Offset>, ProduceError> {
-        let Ok(group) = self.shared.replica.group() else { return Ok(None) };
-        if self.damage().is_some() {
-            return Ok(None);
-        }
+        let group = self.group();
         group.purge_trimmed();
         if group.leading().is_none() {
             return Ok(None);
@@ -411,19 +357,11 @@ impl Partition {
         }
     }
 
-    /// The damage that was found in the log, if any.
+    /// The damage that was found in the log since it was opened, if any. The replica continues until its owner stops it,
+    /// or until openraft needs a damaged entry.
     #[must_use]
     pub fn damage(&self) -> Option<Damage> {
         self.log().damage()
-    }
-
-    /// Marks the replica as damaged, for an owner that remembers damage which opening the log has not found again. A
-    /// member of a group still votes, but lets another one be elected first: a leader must be able to read all entries.
-    pub fn mark_damaged(&self) {
-        self.log().mark_damaged();
-        if let Replica::Member(group) = &self.shared.replica {
-            group.delay_elections();
-        }
     }
 
     /// Rejects new batches. Batches that are already enqueued are still appended.
@@ -432,30 +370,23 @@ impl Partition {
     }
 
     /// The members of the partition's group.
-    ///
-    /// # Errors
-    /// If the replica is damaged and does not participate in its group.
-    pub fn members(&self) -> Result<RaftMembers, RaftGroupError> {
-        Ok(self.shared.replica.group()?.members())
+    #[must_use]
+    pub fn members(&self) -> RaftMembers {
+        self.group().members()
     }
 
     /// The replication state of the other members. Empty unless this replica leads.
-    ///
-    /// # Errors
-    /// If the replica is damaged and does not participate in its group.
-    pub fn followers(&self) -> Result<BTreeMap<NodeId, FollowerState>, RaftGroupError> {
-        Ok(self.shared.replica.group()?.followers())
+    #[must_use]
+    pub fn followers(&self) -> BTreeMap<NodeId, FollowerState> {
+        self.group().followers()
     }
 
     /// The followers that lack entries of the log. Empty unless this replica leads.
-    ///
-    /// # Errors
-    /// If the replica is damaged and does not participate in its group.
-    pub async fn lagging_followers(&self) -> Result<Vec<LaggingFollower>, RaftGroupError> {
-        let behind = self.followers()?.into_iter().filter(|(_, state)| state.lag_entries > 0);
+    pub async fn lagging_followers(&self) -> Vec<LaggingFollower> {
+        let behind = self.followers().into_iter().filter(|(_, state)| state.lag_entries > 0);
         let behind: Vec<_> = behind.collect();
         if behind.is_empty() {
-            return Ok(Vec::new());
+            return Vec::new();
         }
         let log = self.log().clone();
         let end = self.progress().high_watermark;
@@ -463,7 +394,7 @@ impl Partition {
             let lag = |(node, state): (NodeId, FollowerState)| LaggingFollower::of(&log, end, node, &state);
             behind.into_iter().map(lag).collect()
         });
-        Ok(lagging.await)
+        lagging.await
     }
 
     /// Adds a learner, unless the node is already a member, and waits until it has caught up: until it lags behind by
@@ -473,7 +404,7 @@ impl Partition {
     /// # Errors
     /// If this replica does not lead, or the change is rejected or its outcome unknown.
     pub async fn add_learner(&self, node: NodeId) -> Result<(), RaftGroupError> {
-        self.shared.replica.group()?.add_learner(node).await
+        self.group().add_learner(node).await
     }
 
     /// Removes a learner.
@@ -481,7 +412,7 @@ impl Partition {
     /// # Errors
     /// As for [`Partition::add_learner`].
     pub async fn remove_learner(&self, node: NodeId) -> Result<(), RaftGroupError> {
-        self.shared.replica.group()?.remove_learner(node).await
+        self.group().remove_learner(node).await
     }
 
     /// Replaces the set of voters at once. New voters must already be learners with entries. A removed voter leaves the
@@ -492,7 +423,7 @@ impl Partition {
     /// # Errors
     /// As for [`Partition::add_learner`].
     pub async fn change_voters(&self, voters: &BTreeSet<NodeId>) -> Result<(), RaftGroupError> {
-        self.shared.replica.group()?.change_voters(voters).await
+        self.group().change_voters(voters).await
     }
 
     /// Asks another voter to become the leader, once it has the committed entries; [`Partition::follow`] shows the
@@ -502,53 +433,39 @@ impl Partition {
     /// As for [`Partition::add_learner`]. Rejected if `to` is no voter, does not respond, or lags far behind.
     pub async fn transfer_leadership(&self, to: impl Into<Option<NodeId>>) -> Result<(), RaftGroupError> {
         let to = to.into();
-        self.shared.replica.group()?.transfer_leadership(to).await
-    }
-
-    /// Whether the replica participates in its group: it is neither damaged nor stopped.
-    #[must_use]
-    pub fn participates(&self) -> bool {
-        self.shared.replica.group().is_ok() && !self.has_stopped()
+        self.group().transfer_leadership(to).await
     }
 
     /// Whether the replica votes in its group. A new one only does so after the leader has copied all records to it. It
     /// knows no leader before the copying begins, which may take long.
     #[must_use]
     pub fn is_voter(&self) -> bool {
-        self.shared.replica.group().is_ok_and(|group| group.is_voter())
+        self.group().is_voter()
     }
 
     /// Whether the replica has stopped, by request or after a failure.
     #[must_use]
     pub fn has_stopped(&self) -> bool {
-        self.shared.replica.has_stopped()
+        self.group().has_stopped()
     }
 
-    /// Rejects new batches and leaves consensus. For a damaged replica, like [`Partition::close`].
+    /// Rejects new batches and leaves consensus.
     pub async fn stop(&self) {
         self.close();
-        if let Replica::Member(group) = &self.shared.replica {
-            group.stop().await;
-        }
+        self.group().stop().await;
+    }
+
+    fn group(&self) -> &Arc<RaftGroup> {
+        &self.shared.group
     }
 
     fn log(&self) -> &PartitionLog {
-        self.shared.replica.log()
+        self.group().log()
     }
 
     /// Why this replica accepts no proposals.
     fn closed(&self) -> ProduceError {
-        match self.fatal_damage() {
-            Some(damage) => ProduceError::Damaged(damage),
-            None => self.log().stopped().map_or(ProduceError::ShuttingDown, ProduceError::Stopped),
-        }
-    }
-
-    /// The damage of this replica, unless its group has other voters: they continue without it. A replica that was
-    /// opened damaged does not know the voters, and always returns its damage.
-    fn fatal_damage(&self) -> Option<Damage> {
-        let has_other_voters = self.members().is_ok_and(|members| members.voters.len() > 1);
-        self.log().damage().filter(|_| !has_other_voters)
+        self.log().stopped().map_or(ProduceError::ShuttingDown, ProduceError::Stopped)
     }
 
     fn check_range(&self, offset: Offset) -> Result<(), ReadError> {
@@ -559,19 +476,6 @@ impl Partition {
             Err(ReadError::BeyondTail { offset, log_start_offset, high_watermark })
         } else {
             Ok(())
-        }
-    }
-
-    /// Fails if this replica is damaged and has left its group. It gets no new records then, so a reader at its end would
-    /// wait forever.
-    async fn check_undamaged(&self, from: Offset) -> Result<(), ReadError> {
-        // Reads beyond the high watermark, to find damage that is not known yet.
-        let log = self.log().clone();
-        let read = self.shared.env.blocking.run(move || log.read(from, Offset::MAX, 1).map(drop)).await;
-        read.map_err(|error| self.read_error(from, error))?;
-        match self.log().damage().filter(|_| !self.participates()) {
-            Some(damage) => Err(ReadError::Damaged(damage)),
-            None => Ok(()),
         }
     }
 
@@ -607,6 +511,28 @@ impl Partition {
             other => ReadError::Io { file: Default::default(), reason: other.to_string() },
         }
     }
+}
+
+/// Opens a log, or creates it if the replica is new.
+pub(crate) async fn open_log(
+    env: &Env,
+    storage: &Storage,
+    id: PartitionId,
+    config: PartitionConfig,
+) -> Result<PartitionLog, OpenReplicaError> {
+    let storage = storage.clone();
+    let open = move || {
+        match storage.open_partition(id, config.clone()) {
+            Err(OpenError::NoSuchPartition { .. }) => {}
+            opened => return Ok(opened?),
+        }
+        // A vote means that this node had the log. Only a log that was removed deliberately may be created again.
+        if storage.votes().get(id).is_some() && !storage.was_removed(id)? {
+            return Err(OpenReplicaError::FilesMissing { id });
+        }
+        Ok(storage.create_partition(id, config)?)
+    };
+    env.blocking.run(open).await
 }
 
 /// Watches the high watermark, log start, leader and term of a partition.

@@ -54,7 +54,7 @@ pub struct PartitionStatus {
     pub last_append_time: Timestamp,
     /// Size on disk in bytes.
     pub size_bytes: u64,
-    /// The damage that was found, if any. A damaged replica rejects records until it is replaced.
+    /// The damage that was found, if any.
     pub damage: Option<Damage>,
     /// Whether the log's disk is full.
     pub disk_full: bool,

@@ -41,8 +41,6 @@ pub(crate) struct Chain {
     pub(crate) superseded: Vec<Arc<Segment>>,
     /// Missing segments and unreadable headers.
     pub(crate) damage: Option<Damage>,
-    /// Whether the newest segment is missing, so that the last one in `kept` is not the end of the log.
-    pub(crate) newest_missing: bool,
 }
 
 impl Chain {
@@ -50,8 +48,7 @@ impl Chain {
     pub(crate) fn of(found: DirectoryFiles, dir: &Path) -> Result<Self, OpenError> {
         let DirectoryFiles { mut segments, indexes, .. } = found;
         segments.sort_by_key(|found| std::cmp::Reverse(found.segment.sequence));
-        let mut chain =
-            Self { kept: Vec::new(), superseded: Vec::new(), damage: None, newest_missing: false };
+        let mut chain = Self { kept: Vec::new(), superseded: Vec::new(), damage: None };
         // From the newest segment to the oldest one.
         for found in segments {
             let is_superseded = chain.kept.last().is_some_and(|next| {
@@ -73,12 +70,12 @@ impl Chain {
         };
         // An index file is only written for a segment that has a successor.
         let sequence = last.segment.sequence;
-        chain.newest_missing = indexes.iter().any(|index| index.sequence >= sequence);
-        chain.damage = chain.find_damage(dir);
+        let newest_missing = indexes.iter().any(|index| index.sequence >= sequence);
+        chain.damage = chain.find_damage(dir, newest_missing);
         Ok(chain)
     }
 
-    fn find_damage(&self, dir: &Path) -> Option<Damage> {
+    fn find_damage(&self, dir: &Path, newest_missing: bool) -> Option<Damage> {
         for (place, found) in self.kept.iter().enumerate() {
             if let Err(reason) = found.segment.header {
                 return Some(self.damage_of(place, &found.segment.path, reason));
@@ -91,7 +88,7 @@ impl Chain {
                 return Some(self.damage_of(place, dir, "a segment is missing"));
             }
         }
-        if self.newest_missing {
+        if newest_missing {
             return Some(self.damage_of(self.kept.len() - 1, dir, "the last segment is missing"));
         }
         None

@@ -93,6 +93,9 @@ pub enum OpenError {
         /// The kind of damage.
         reason: &'static str,
     },
+    /// The log of a partition is damaged. None of its entries were changed.
+    #[error("the log is damaged: {0}")]
+    Damaged(Damage),
     /// A newer version wrote this file.
     #[error("{} was written by a newer version (format {found}): upgrade to open it", path.display())]
     Newer {
@@ -181,9 +184,6 @@ pub enum AppendError {
     /// The log is being truncated or reset. Append after that has finished.
     #[error("log is being truncated: append after that has finished")]
     Truncating,
-    /// The end of the log is damaged. It accepts no entries until the partition is replaced.
-    #[error("log is damaged: {0}")]
-    Damaged(Damage),
 }
 
 /// A truncation or a reset failed.

@@ -136,8 +136,7 @@ impl SegmentList {
         self.0.partition_point(|slot| slot.segment.first_index <= index).checked_sub(1)
     }
 
-    /// The place of the segment that contains an offset. If no readable header has a base offset up to there, this is
-    /// the first segment, whose header must be damaged.
+    /// The place of the segment that contains an offset.
     pub(crate) fn place_of_offset(&self, offset: Offset) -> usize {
         let begins_before = |slot: &Slot| slot.segment.base_offset().is_some_and(|base| base <= offset);
         self.0.iter().rposition(begins_before).unwrap_or(0)

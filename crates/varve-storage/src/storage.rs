@@ -241,10 +241,10 @@ impl Storage {
         self.recover_partition(reserved, config)
     }
 
-    /// Opens a partition and recovers its log. A damaged one opens too: see [`PartitionLog::damage`]. Blocks.
+    /// Opens a partition and recovers its log. Blocks.
     ///
     /// # Errors
-    /// If it does not exist, is already open, was written by a newer version, or a file operation fails.
+    /// If it does not exist, is already open, is damaged, was written by a newer version, or a file operation fails.
     pub fn open_partition(
         &self,
         id: PartitionId,
@@ -305,17 +305,21 @@ impl Storage {
 
     /// Durably moves a partition's directory aside, without deleting anything in it, and stops its handles. Its vote is
     /// kept, so that a replica can be created here again: see [`Storage::was_removed`]. Returns the new path, which an
-    /// operator may delete. Keeps the newest [`QUARANTINED_MAX`] directories of the partition. Blocks.
+    /// operator may delete. Keeps the newest [`QUARANTINED_MAX`] directories of the partition. If the directory is
+    /// lost, the partition counts as removed too, and there is no path. Blocks.
     ///
     /// # Errors
-    /// If it does not exist, or a file operation fails.
-    pub fn quarantine_partition(&self, id: PartitionId) -> Result<PathBuf, OpenError> {
+    /// If a file operation fails.
+    pub fn quarantine_partition(&self, id: PartitionId) -> Result<Option<PathBuf>, OpenError> {
         self.check_open()?;
         let disk = &*self.0.shared.disk;
         let dir = self.partition_dir(id);
         let reserved = self.0.logs.reserve(id);
         if !self.partition_exists(id)? {
-            return Err(OpenError::NoSuchPartition { id });
+            if self.0.votes.get(id).is_some() {
+                removal::create_marker(disk, &dir)?;
+            }
+            return Ok(None);
         }
         close_log(&reserved, Op::CloseWithoutCheckpoint);
         removal::create_marker(disk, &dir)?;
@@ -324,6 +328,7 @@ impl Storage {
         let aside = removal::quarantine_path(&dir, number);
         disk.rename(&dir, &aside).map_err(|e| FileError::new("rename", &dir, e))?;
         sync_parent(disk, &dir)?;
+        tracing::warn!(partition = %id, dir = %aside.display(), "partition was quarantined");
         self.0.shared.evict(id);
         let surplus = (earlier.len() + 1).saturating_sub(QUARANTINED_MAX);
         for number in &earlier[..surplus] {
@@ -338,29 +343,7 @@ impl Storage {
                 }
             }
         }
-        Ok(aside)
-    }
-
-    /// Marks a lost partition, of which only the vote exists, as removed, so that a replica can be created here again:
-    /// see [`Storage::was_removed`]. Blocks.
-    ///
-    /// # Errors
-    /// If the partition exists, or a file operation fails.
-    pub fn mark_removed(&self, id: PartitionId) -> Result<(), OpenError> {
-        self.check_open()?;
-        let _reserved = self.0.logs.reserve(id);
-        if self.partition_exists(id)? {
-            return Err(OpenError::PartitionExists { id });
-        }
-        Ok(removal::create_marker(&*self.0.shared.disk, &self.partition_dir(id))?)
-    }
-
-    /// Number of quarantined directories of a partition. Blocks.
-    ///
-    /// # Errors
-    /// If the directory cannot be read.
-    pub fn quarantined_count(&self, id: PartitionId) -> Result<usize, OpenError> {
-        Ok(removal::quarantines(&*self.0.shared.disk, &self.partition_dir(id))?.len())
+        Ok(Some(aside))
     }
 
     /// Whether a partition does not exist because it was removed or quarantined. If it has a vote, but neither a

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
-use varve_controller::{Command, Liveness, Metadata, Node, NodeState, controller_voters, plan};
+use varve_controller::{Liveness, Metadata, Node, NodeState, controller_voters, plan};
 use varve_replica::{FollowerState, Partition, RaftGroupError, RaftMembers};
-use varve_types::{NodeId, PartitionId};
+use varve_types::NodeId;
 
 use super::changes::next_change;
 use super::state::MetadataLog;
@@ -35,11 +35,6 @@ const NEVER_REACHED_MAX: Duration = Duration::from_secs(40);
 /// anyway. This is longer than a restart. Partitions with two replicas then continue without the node, which deletes
 /// its own replicas when it returns.
 const DRAINING_FAILED_MAX: Duration = Duration::from_secs(60);
-
-/// How long a node gets no new replica of a partition after its damaged one has left the group. A node removes the files
-/// when it learns that it should no longer have the replica. If it got a new one before that, it would keep the damaged
-/// files and report them again, and the same could repeat many times.
-const DAMAGED_REMOVAL_TIME: Duration = Duration::from_secs(2);
 
 /// How long no intact replicas are moved to a node after its disk was full, or a new replica on it has stalled. When the
 /// unfinished copies are removed, it has space again, and the same moves would begin at once.
@@ -77,7 +72,6 @@ struct Balancer {
     in_maintenance: BTreeSet<NodeId>,
     /// The nodes whose disk was full, or on which a new replica has stalled, each with the last time.
     avoided: BTreeMap<NodeId, Instant>,
-    damaged: DamagedReplicas,
     /// The change of the controller's group that is in progress, if any. It returns whether it succeeded.
     group_change: JoinSet<bool>,
 }
@@ -91,7 +85,6 @@ impl Balancer {
             unreachable: NodeTimers::default(),
             in_maintenance: BTreeSet::new(),
             avoided: BTreeMap::new(),
-            damaged: DamagedReplicas::default(),
             group_change: JoinSet::new(),
         }
     }
@@ -116,7 +109,6 @@ impl Balancer {
         if !leads {
             self.failed = NodeTimers::default();
             self.unreachable = NodeTimers::default();
-            self.damaged = DamagedReplicas::default();
         }
         if !knows_all_changes {
             return;
@@ -136,14 +128,10 @@ impl Balancer {
                 self.group_change.spawn(change_group(self.view.metadata.clone(), change));
             }
         }
-        self.damaged.update(&state);
         // The replicas on a node in maintenance wait for its return. The controller replaces it as a voter, because
         // that copies nothing.
         let absent = &liveness.absent - &self.in_maintenance;
         for command in plan(&state, &Liveness { absent, ..liveness }, &members.voters) {
-            if self.damaged.must_wait(&command) {
-                continue;
-            }
             tracing::info!(?command, "the controller changes the cluster");
             match timeout(ATTEMPT_TIMEOUT, self.view.metadata.propose(command)).await {
                 Ok(Ok(Ok(_))) => {}
@@ -227,33 +215,6 @@ impl NodeTimers {
     }
 }
 
-/// The damaged replicas in the metadata, and those that have left their groups a moment ago.
-#[derive(Debug, Default)]
-struct DamagedReplicas {
-    present: BTreeSet<(PartitionId, NodeId)>,
-    /// Each with the time when it was first missing in the metadata.
-    removed: BTreeMap<(PartitionId, NodeId), Instant>,
-}
-
-impl DamagedReplicas {
-    fn update(&mut self, metadata: &Metadata) {
-        let mut present = BTreeSet::new();
-        for (id, placement) in metadata.placements() {
-            present.extend(placement.damaged.iter().map(|node| (id, *node)));
-        }
-        let now = Instant::now();
-        self.removed.extend(self.present.difference(&present).map(|replica| (*replica, now)));
-        self.removed.retain(|_, since| since.elapsed() < DAMAGED_REMOVAL_TIME);
-        self.present = present;
-    }
-
-    /// Whether a command gives a partition to a node that may still have the files of its damaged replica.
-    fn must_wait(&self, command: &Command) -> bool {
-        let Command::PlaceReplicas { partition, replicas, .. } = command else { return false };
-        replicas.iter().any(|node| self.removed.contains_key(&(*partition, *node)))
-    }
-}
-
 /// A change of the controller's group.
 enum RaftGroupChange {
     HandOver(NodeId),
@@ -319,7 +280,7 @@ async fn change_group(metadata: MetadataLog, change: RaftGroupChange) -> bool {
     let controller = metadata.partition();
     let changed = async {
         match &change {
-            RaftGroupChange::HandOver(node) => hand_over(controller, Some(*node)).await,
+            RaftGroupChange::HandOver(node) => hand_over(controller, *node).await,
             RaftGroupChange::AddLearner(node) => controller.add_learner(*node).await,
             RaftGroupChange::RemoveLearner(node) => controller.remove_learner(*node).await,
             RaftGroupChange::ChangeVoters(voters) => controller.change_voters(voters).await,
@@ -341,9 +302,8 @@ async fn change_group(metadata: MetadataLog, change: RaftGroupChange) -> bool {
     }
 }
 
-/// Lets another voter lead a group that this node leads, and waits until it does. `None` chooses the voter with the most
-/// entries. The caller sets a timeout.
-pub(crate) async fn hand_over(replica: &Partition, to: Option<NodeId>) -> Result<(), RaftGroupError> {
+/// Lets another voter lead a group that this node leads, and waits until it does. The caller sets a timeout.
+pub(crate) async fn hand_over(replica: &Partition, to: NodeId) -> Result<(), RaftGroupError> {
     let mut progress = replica.follow();
     let this = progress.now().leader;
     replica.transfer_leadership(to).await?;
@@ -358,9 +318,9 @@ mod tests {
     use std::sync::Arc;
 
     use tokio::time::{advance, pause};
-    use varve_controller::LedPartition;
+    use varve_controller::{Command, LedPartition};
     use varve_gossip::{MemoryNetwork, Tags};
-    use varve_types::Term;
+    use varve_types::{PartitionId, Term};
 
     use super::*;
     use crate::cluster::GossipMembers;
@@ -538,43 +498,6 @@ mod tests {
         let mut balancer = Balancer::new(view, Duration::from_secs(600));
         balancer.round().await;
         assert!(balancer.group_change.is_empty(), "it removes the learner, which it does not know yet");
-    }
-
-    /// The node may not have learned yet that it has to remove the damaged one.
-    #[tokio::test]
-    async fn node_that_has_lost_a_damaged_replica_gets_a_new_one_after_a_pause() {
-        let cluster = TestCluster::start(3).await;
-        cluster.create_topic("events", 1).await;
-        let views: Vec<&ClusterView> = cluster.brokers.values().map(|broker| &broker.view).collect();
-        let leads = |view: &&ClusterView| view.controller_leader() == Some(view.this());
-        let find_leader = async || views.iter().copied().find(leads).cloned();
-        let view = until("the controller has a leader", find_leader).await;
-        let find_follower = async || {
-            let state = view.state();
-            let (id, placement) = state.placements().next()?;
-            let leader = placement.leader?;
-            placement.replicas.iter().copied().find(|node| *node != leader).map(|node| (id, node))
-        };
-        let (id, node) = until("the partition has a leader", find_follower).await;
-        let report = Command::Report { node, leading: Vec::new(), damaged: vec![id] };
-        within(view.metadata.propose(report)).await.unwrap().unwrap();
-
-        let metadata = view.metadata.clone();
-        let mut balancer = Balancer::new(view, Duration::from_secs(600));
-        let has_left = async || {
-            balancer.round().await;
-            let state = metadata.state();
-            let placement = state.placement(id)?;
-            (placement.is_settled() && !placement.replicas.contains(&node)).then_some(())
-        };
-        until("the damaged replica has left the group", has_left).await;
-        balancer.round().await;
-        assert!(!metadata.state().placement(id).unwrap().replicas.contains(&node));
-        let has_returned = async || {
-            balancer.round().await;
-            metadata.state().placement(id)?.replicas.contains(&node).then_some(())
-        };
-        until("the node gets a new replica", has_returned).await;
     }
 
     #[tokio::test]

@@ -61,15 +61,6 @@ pub enum ClusterError {
          partitions/0000000000; nothing was changed"
     )]
     MetadataDamaged(OpenReplicaError),
-    /// The metadata were damaged several times.
-    #[error(
-        "the cluster's metadata in the data directory are damaged, and were quarantined {count} times before: check the disk, and move the \
-         directories partitions/0000000000.quarantined-* away before you start the node again"
-    )]
-    MetadataDamagedAgain {
-        /// How many times they were quarantined.
-        count: usize,
-    },
     /// The metadata could not be opened.
     #[error("cannot open the metadata: {0}")]
     Metadata(OpenReplicaError),

@@ -21,7 +21,6 @@ use super::identity::{FOUNDER, NodeIdentity};
 use super::join::ClusterClient;
 use super::state::{MetadataLog, MetadataState};
 use super::view::{ClusterInfo, ClusterView};
-use crate::limits::METADATA_QUARANTINES_MAX;
 
 /// Reads the metadata in the data directory of a stopped node, with changes that may not be committed. Damage is passed
 /// to `report`, and the changes after it are missing. Blocks.
@@ -242,28 +241,8 @@ fn controller_report(info: &ClusterInfo, this: NodeId) -> ControllerReport {
 /// Moves the copy of the metadata away. The replica that is opened next gets them from another node.
 async fn quarantine(env: &Env, storage: &Storage) -> Result<(), ClusterError> {
     let storage = storage.clone();
-    env.blocking
-        .run(move || {
-            let count = storage.quarantined_count(PartitionId::CONTROLLER)?;
-            if count >= METADATA_QUARANTINES_MAX {
-                return Err(ClusterError::MetadataDamagedAgain { count });
-            }
-            match storage.quarantine_partition(PartitionId::CONTROLLER) {
-                Ok(dir) => {
-                    tracing::warn!(dir = %dir.display(), "damaged metadata were quarantined");
-                    Ok(())
-                }
-                Err(OpenError::NoSuchPartition { .. }) => {
-                    storage.mark_removed(PartitionId::CONTROLLER)?;
-                    tracing::warn!(
-                        "the data directory has lost the metadata: copying them from another node"
-                    );
-                    Ok(())
-                }
-                Err(error) => Err(error.into()),
-            }
-        })
-        .await
+    env.blocking.run(move || storage.quarantine_partition(PartitionId::CONTROLLER)).await?;
+    Ok(())
 }
 
 /// Quarantines the copy if damage was found in it while the node runs, and another node leads the controller. Returns
@@ -302,14 +281,15 @@ pub async fn quarantine_damaged_metadata(
 #[cfg(test)]
 mod tests {
     use varve_controller::Command;
-    use varve_replica::StateMachine;
+    use varve_replica::{Start, StateMachine};
     use varve_types::Timestamp;
 
     use super::*;
     use crate::cluster::ServerInfo;
-    use crate::test_cluster::{NO_ADDR, TestCluster};
+    use crate::test_cluster::{NO_ADDR, TestCluster, within};
     use crate::topics::GROUPS_TOPIC;
     use std::collections::BTreeMap;
+    use std::path::PathBuf;
     use tokio::time::pause;
     use varve_controller::{
         ADDRESS_BYTES_MAX, CleanupPolicy, FeatureLevel, NODE_NAME_BYTES_MAX, NODES_MAX, NodeState,
@@ -420,22 +400,27 @@ mod tests {
         let broker = cluster.any();
         let view = &broker.view;
         let storage = &cluster.storages[&broker.view.this()];
-        view.metadata.partition().mark_damaged();
+        let disk = &cluster.disks[&view.this()];
+        let is_segment = |path: &PathBuf| path.extension().is_some_and(|extension| extension == "log");
+        disk.make_unreadable(&disk.files().into_iter().find(is_segment).unwrap()).unwrap();
+        // A search reads the file.
+        let search = view.metadata.partition().resolve(Start::Time(Timestamp::default()), true);
+        within(search).await.unwrap_err();
         let quarantine = async || {
             let timing = RaftTiming::default();
             quarantine_damaged_metadata(&broker.env, storage, view, &*cluster.client, timing).await
         };
-        let quarantined = || storage.quarantined_count(PartitionId::CONTROLLER).unwrap();
+        let quarantined = || cluster.is_quarantined(PartitionId::CONTROLLER);
         pause();
         // No node answers.
         assert!(!quarantine().await);
-        assert_eq!(quarantined(), 0);
+        assert!(!quarantined());
         let leader = ServerInfo { leads_controller: true, ..server(2) };
         let cluster_id = view.identity.cluster_id.clone();
         let led = ClusterInfo { cluster_id, ..info(vec![server(1), leader, server(3)]) };
         cluster.client.set_info(NO_ADDR, led);
         assert!(quarantine().await);
-        assert_eq!(quarantined(), 1);
+        assert!(quarantined());
     }
 
     fn server(id: u64) -> ServerInfo {

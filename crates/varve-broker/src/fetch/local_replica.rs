@@ -69,14 +69,12 @@ async fn find_start(replica: &Partition, start: &ReadStart) -> Result<Offset, Re
 /// because Kafka's consumers then continue at the start or the end of the log.
 ///
 /// # Errors
-/// `Damaged` if the replica is damaged and has left its group: it will never learn more from a leader.
 /// `NotLeader` if no leader confirms it in time.
 pub(crate) async fn barrier_before_refusal(replica: &Partition) -> Result<(), ReadError> {
     if let Ok(Ok(_)) = timeout(BARRIER_TIMEOUT, replica.barrier(Consistency::Linearizable)).await {
         return Ok(());
     }
-    let damage = replica.damage().filter(|_| !replica.participates());
-    Err(damage.map_or(ReadError::NotLeader { leader: None }, ReadError::Damaged))
+    Err(ReadError::NotLeader { leader: None })
 }
 
 /// Returns once the replica is as current as `consistency` demands.
@@ -91,8 +89,7 @@ pub(super) async fn barrier(
 }
 
 /// Finds a record of this node's replica by its create time: the first one with `time` or a later one, or without
-/// `time` the one with the greatest. Includes every record that was committed before this call, unless the replica is
-/// damaged and has left its group.
+/// `time` the one with the greatest. Includes every record that was committed before this call.
 ///
 /// # Errors
 /// If the partition has no leader, or the records cannot be read.
@@ -105,9 +102,7 @@ pub async fn find_by_create_time(
 ) -> Result<Option<TimestampedOffset>, ApiError> {
     // A new leader learns that the last records are committed only when its own first entry is. Without them, the
     // search may find nothing, and Kafka's consumers then begin at the end of the log.
-    if replica.participates() {
-        barrier(target, replica, Consistency::Linearizable).await?;
-    }
+    barrier(target, replica, Consistency::Linearizable).await?;
     let replica = replica.clone();
     let search = move || match time {
         Some(time) => replica.offset_at_create_time(time),

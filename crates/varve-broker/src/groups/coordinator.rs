@@ -100,7 +100,7 @@ impl Broker {
     /// As [`Coordinator::local`](crate::shards::Coordinator::local).
     pub(super) fn local_shard(&self, group: &str) -> Result<Arc<Shard>, ApiError> {
         let topic = self.topics.known(GROUPS_TOPIC).ok_or_else(no_leader)?;
-        self.groups.local(self, &shard_of(&topic, group))
+        self.groups.local(&shard_of(&topic, group))
     }
 
     /// Serves a request for a group whose shard this node leads.
@@ -113,7 +113,7 @@ impl Broker {
         group: &Arc<str>,
         request: GroupRequest,
     ) -> Result<GroupAnswer, ApiError> {
-        self.groups.local(self, shard)?.serve(group, request).await
+        self.groups.local(shard)?.serve(group, request).await
     }
 
     /// Whether another member uses an instance id, and has sent a heartbeat within this time. Kafka then refuses

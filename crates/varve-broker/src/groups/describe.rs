@@ -233,7 +233,7 @@ impl Broker {
         if is_elsewhere || self.groups.leader(self, ctx, &shard).await? != self.view.this() {
             return Ok(Vec::new());
         }
-        let shard = self.groups.local(self, &shard)?;
+        let shard = self.groups.local(&shard)?;
         shard.log.serving_term().await?;
         Ok(shard.summaries())
     }

@@ -15,9 +15,9 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
 /// Changes are collected for this time, because each one is followed by an examination of all replicas.
 const COLLECT_TIME: Duration = Duration::from_millis(100);
 
-/// Whether a replica belongs to a group with other voters. False if it was already damaged when it was opened.
+/// Whether a replica belongs to a group with other voters.
 pub(crate) fn has_other_voters(partition: &Partition) -> bool {
-    partition.members().is_ok_and(|members| members.voters.len() > 1)
+    partition.members().voters.len() > 1
 }
 
 /// Notifies of changes of this node's replicas: another leader, a failure, damage.

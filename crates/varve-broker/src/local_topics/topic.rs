@@ -39,7 +39,7 @@ pub struct Topic {
 pub enum Replica {
     /// It is open. [`Partition`] is the handle of one replica.
     Open(Partition),
-    /// It could not be opened.
+    /// It could not be opened, or was closed after a failure or because it is damaged.
     Failed(Arc<OpenReplicaError>),
     /// The partition has no replica on this node, or the node has not yet tried to open it.
     Elsewhere,
@@ -58,7 +58,7 @@ pub struct TopicPartition {
 impl Replica {
     /// Whether it votes in its group. A voter learns at once which replica leads, and that there is no leader.
     pub(crate) fn votes(&self) -> bool {
-        matches!(self, Self::Open(replica) if replica.participates() && replica.is_voter())
+        matches!(self, Self::Open(replica) if !replica.has_stopped() && replica.is_voter())
     }
 
     fn is_same(&self, other: &Self) -> bool {

@@ -51,7 +51,7 @@ pub(crate) async fn learn_high_watermarks(topics: LocalTopics, mut changes: Repl
     }
 }
 
-/// Waits until each replica that the node had at its start is open, undamaged, and has everything that was committed by
+/// Waits until each replica that the node had at its start is open, and has everything that was committed by
 /// then. Until then the node is not ready. A rolling upgrade waits for readiness before it stops the next node, which
 /// could otherwise leave a partition without a majority.
 ///
@@ -156,14 +156,14 @@ async fn until_current(id: PartitionId, view: &ClusterView, topics: &LocalTopics
         let target = topics.partition(id);
         let leader = match target.as_ref().map(|target| target.replica()) {
             None | Some(Replica::Elsewhere) => return,
-            Some(Replica::Open(partition)) if partition.damage().is_none() => {
+            Some(Replica::Open(partition)) => {
                 if is_current(partition, &mut last_led).await {
                     return;
                 }
                 partition.progress().leader
             }
             // It will be opened again, or replaced by a new copy. Another replica has to lead in the meantime.
-            Some(Replica::Open(_) | Replica::Failed(_)) => {
+            Some(Replica::Failed(_)) => {
                 if view.metadata.is_disk_full() {
                     return;
                 }
@@ -189,7 +189,7 @@ async fn is_current(partition: &Partition, last_led: &mut Instant) -> bool {
             outcome = &mut recovered => return outcome.is_ok(),
             () = sleep(CHECK_INTERVAL) => {}
         }
-        if !partition.participates() || partition.damage().is_some() {
+        if partition.has_stopped() {
             return false;
         }
         if partition.progress().leader.is_some() {

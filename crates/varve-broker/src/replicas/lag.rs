@@ -46,7 +46,7 @@ pub(crate) async fn follower_lags(env: &Env, view: &ClusterView, topics: &LocalT
         if replica.progress().leader != Some(view.this()) {
             continue;
         }
-        for lagging in replica.lagging_followers().await.unwrap_or_default() {
+        for lagging in replica.lagging_followers().await {
             lags.push(FollowerLag {
                 topic: target.topic.name.to_string(),
                 partition: target.partition,

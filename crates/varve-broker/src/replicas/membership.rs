@@ -9,12 +9,12 @@ use futures::future::try_join_all;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep, timeout};
 use varve_controller::{Command, LedPartition, Metadata, Placement, REPORT_ENTRIES_MAX};
-use varve_replica::{Partition, Progress, RaftGroupError};
+use varve_replica::{Partition, RaftGroupError};
 use varve_types::{NodeId, PartitionId, Term};
 
 use crate::cluster::{ClusterView, next_change};
 use crate::forward::{BrokerRequest, Forwarder, ReplicaReport};
-use crate::local_topics::{LocalTopics, Replica, ReplicaChanges, has_other_voters};
+use crate::local_topics::{LocalTopics, Replica, ReplicaChanges};
 
 /// How often the partitions are checked while a change is in progress.
 const ROUND_INTERVAL: Duration = Duration::from_millis(100);
@@ -46,9 +46,6 @@ const STALLED_COPY_TIME: Duration = Duration::from_secs(600);
 
 /// Longest time for a report to be committed before it is sent again.
 const REPORT_COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// Partitions in each of the two lists of a report.
-const REPORTED_MAX: usize = REPORT_ENTRIES_MAX / 2;
 
 /// How long a preferred replica is available before it is asked to lead, and the pause before the next attempt. Kafka
 /// clients wait up to 10 s before they connect again to a server that was down, and could not write meanwhile.
@@ -168,7 +165,7 @@ impl MembershipManager {
             self.reported.extend(reported.into_iter().map(|led| (led.partition, led)));
         }
         let state = self.view.state();
-        let (mut led, damaged) = self.examine_replicas(&state);
+        let mut led = self.led_replicas(&state);
         self.copies.retain(|id, _| led.contains_key(id));
         self.reported.retain(|id, _| led.contains_key(id));
         self.transfer_pending_since.retain(|id, _| led.contains_key(id));
@@ -194,7 +191,7 @@ impl MembershipManager {
             }
             let settled = is_settled.then_some(placement.generation);
             let report = LedPartition { partition: id, term, settled, stalled };
-            if self.reported.get(&id) != Some(&report) && leading.len() < REPORTED_MAX {
+            if self.reported.get(&id) != Some(&report) && leading.len() < REPORT_ENTRIES_MAX {
                 leading.push(report);
             }
             let successors = successors(this, placement, &alive, &unfit);
@@ -216,7 +213,7 @@ impl MembershipManager {
                 remaining = RemainingWork::Changes;
             }
         }
-        self.report(leading, damaged);
+        self.report(leading);
         let mut available = BTreeMap::new();
         for (id, replica, successors) in transfers {
             self.transfer(id, &replica, &successors, full.contains(&this), &mut available).await;
@@ -227,33 +224,21 @@ impl MembershipManager {
         remaining
     }
 
-    /// The partitions that this node leads, and those whose replica here has to be reported as damaged.
-    fn examine_replicas<'a>(
-        &self,
-        metadata: &'a Metadata,
-    ) -> (BTreeMap<PartitionId, LedReplica<'a>>, Vec<PartitionId>) {
+    /// The partitions that this node leads.
+    fn led_replicas<'a>(&self, metadata: &'a Metadata) -> BTreeMap<PartitionId, LedReplica<'a>> {
         let this = self.view.this();
         let mut led = BTreeMap::new();
-        let mut damaged = Vec::new();
         for topic in self.topics.all().values() {
             for (_, id, replica) in topic.replicas() {
                 let Replica::Open(replica) = replica else { continue };
                 let Some(placement) = metadata.placement(id) else { continue };
                 let progress = replica.progress();
-                if !placement.damaged.contains(&this)
-                    && damaged.len() < REPORTED_MAX
-                    && replica.damage().is_some()
-                    // Otherwise the reconciler reports it, once the others have a majority without it.
-                    && (!has_other_voters(replica) || is_led_pair(placement, &progress))
-                {
-                    damaged.push(id);
-                }
                 if progress.leader == Some(this) {
                     led.insert(id, LedReplica { replica: replica.clone(), term: progress.term, placement });
                 }
             }
         }
-        (led, damaged)
+        led
     }
 
     /// Whether the group matches its placement. If not, starts to change it.
@@ -265,7 +250,7 @@ impl MembershipManager {
         alive: &BTreeSet<NodeId>,
         full: &BTreeSet<NodeId>,
     ) -> bool {
-        let Ok(members) = partition.members() else { return false };
+        let members = partition.members();
         let wanted: BTreeSet<NodeId> = placement.replicas.iter().copied().collect();
         // A change waits for all new nodes, and for a majority of the future voters.
         let can_copy_to = |node: &NodeId| alive.contains(node) && !full.contains(node);
@@ -284,10 +269,8 @@ impl MembershipManager {
         if is_changed && wanted.contains(&this) {
             return members.committed;
         }
-        // Only the others still have all records. The controller may not know of the damage yet.
-        let would_lose_records =
-            partition.damage().is_some() && members.voters.len() > 1 && wanted == BTreeSet::from([this]);
-        if self.active_changes() < CHANGES_MAX && can_complete && !would_lose_records {
+        // A leader stops when it has to copy a damaged entry.
+        if self.active_changes() < CHANGES_MAX && can_complete && partition.damage().is_none() {
             let partition = partition.clone();
             let forwarder = self.forwarder.clone();
             let task = self.change_tasks.spawn(async move {
@@ -379,11 +362,12 @@ impl MembershipManager {
     }
 
     /// Starts a report to the controller, unless one is in progress.
-    fn report(&mut self, leading: Vec<LedPartition>, damaged: Vec<PartitionId>) {
-        if !self.reporting.is_empty() || (leading.is_empty() && damaged.is_empty()) {
+    fn report(&mut self, leading: Vec<LedPartition>) {
+        if !self.reporting.is_empty() || leading.is_empty() {
             return;
         }
-        let command = Command::Report { node: self.view.this(), leading: leading.clone(), damaged };
+        let command =
+            Command::Report { node: self.view.this(), leading: leading.clone(), damaged: Vec::new() };
         let metadata = self.view.metadata.clone();
         self.reporting.spawn(async move {
             match timeout(REPORT_COMMIT_TIMEOUT, metadata.propose(command)).await {
@@ -406,8 +390,8 @@ fn slowest_new_replica(
     alive: &BTreeSet<NodeId>,
     full: &BTreeSet<NodeId>,
 ) -> Option<(u64, NodeId)> {
-    let members = partition.members().ok()?;
-    let followers = partition.followers().ok()?;
+    let members = partition.members();
+    let followers = partition.followers();
     let is_copied =
         |node: &NodeId| members.learners.contains(node) && alive.contains(node) && !full.contains(node);
     let new_nodes = placement.replicas.iter().copied().filter(|node| !members.voters.contains(node));
@@ -435,17 +419,10 @@ pub(crate) async fn transfer_if_fit(
 ) -> Result<(), RaftGroupError> {
     let reason = match forwarder.describe_replica(follower, id).await {
         None => format!("node {follower} does not answer: wait until it has started"),
-        // It would hand over the leadership again.
         Some(report) if report.has_failed => format!("the replica on node {follower} is damaged"),
         Some(_) => return partition.transfer_leadership(follower).await,
     };
     Err(RaftGroupError::Refused { reason })
-}
-
-/// Whether the group has two members and a leader, so both participate. If one of them is damaged, the controller lets
-/// the other one continue alone: it has all committed records, because both had to acknowledge them.
-fn is_led_pair(placement: &Placement, progress: &Progress) -> bool {
-    placement.is_settled() && placement.replicas.len() == 2 && progress.leader.is_some()
 }
 
 /// The nodes that should lead instead of `this` node, the best first: the preferred one, or any with a replica if this
@@ -470,7 +447,7 @@ async fn change_members(
     wanted: &BTreeSet<NodeId>,
     forwarder: &Forwarder,
 ) -> Result<bool, RaftGroupError> {
-    let members = partition.members()?;
+    let members = partition.members();
     // First, because the leader copies its log to all learners, and the controller may have replaced a slow one.
     for node in members.learners.iter().filter(|node| !wanted.contains(*node)) {
         partition.remove_learner(*node).await?;
@@ -551,7 +528,7 @@ mod tests {
                 cluster.brokers.values().find_map(|broker| {
                     let target = broker.topics.known("events")?.partition(0).ok()?;
                     let Replica::Open(replica) = target.replica().clone() else { return None };
-                    let followers = replica.followers().ok()?;
+                    let followers = replica.followers();
                     let answer = followers.values().filter(|state| state.silent_for.is_some()).count() == 2;
                     let followers: Vec<NodeId> = followers.into_keys().collect();
                     answer.then(|| (Arc::clone(broker), target.id(), replica, followers))
@@ -636,7 +613,7 @@ mod tests {
         let wanted = BTreeSet::from([second]);
         let forwarder = &cluster.brokers[&first].forwarder;
         assert!(!within(change_members(first, &replica, &wanted, forwarder)).await.unwrap());
-        let members = replica.members().unwrap();
+        let members = replica.members();
         assert_eq!((members.voters, members.learners), (BTreeSet::from([first]), wanted));
         cluster.network.isolate(second);
         within(replica.produce(produce(b"value", Acks::Quorum))).await.unwrap();
@@ -648,7 +625,7 @@ mod tests {
         let mut led = Led::start().await;
         let rest = led.followers.iter().copied().collect();
         within(led.replica.change_voters(&rest)).await.unwrap();
-        until("the change is committed", async || led.replica.members().ok()?.committed.then_some(())).await;
+        until("the change is committed", async || led.replica.members().committed.then_some(())).await;
         let all = [led.this(), led.followers[0], led.followers[1]];
         assert!(led.begins_change(led.followers.clone(), &all, &[]));
     }
@@ -691,7 +668,6 @@ mod tests {
         }
     }
 
-    /// It would hand over the leadership again.
     #[tokio::test]
     async fn damaged_replica_is_not_asked_to_lead() {
         let mut led = Led::start().await;
@@ -809,7 +785,7 @@ mod tests {
             let place = Command::PlaceReplicas { partition, replicas, generation };
             within(broker.topics.change_metadata(place)).await.unwrap();
             let is_copied = async || {
-                let learners = replica.members().ok()?.learners;
+                let learners = replica.members().learners;
                 (learners == BTreeSet::from([new_node])).then_some(())
             };
             until("the leader copies its log only to the new node", is_copied).await;
@@ -851,15 +827,6 @@ mod tests {
         assert_eq!(stalled(&mut manager), None);
         advance(STALLED_COPY_TIME).await;
         assert_eq!(stalled(&mut manager), Some(new_node));
-    }
-
-    #[tokio::test]
-    async fn damaged_replica_does_not_become_the_only_one() {
-        let mut led = Led::start().await;
-        let this = led.this();
-        let alive = [led.this(), led.followers[0], led.followers[1]];
-        led.replica.mark_damaged();
-        assert!(!led.begins_change(vec![this], &alive, &[]));
     }
 
     #[test]

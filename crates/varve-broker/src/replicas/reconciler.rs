@@ -4,8 +4,11 @@
 //! each difference ([`Operation`]). Operations run as tasks, one at a time for each partition, so that a slow disk
 //! delays neither other partitions nor changes of topics. After each change it publishes the topics with their
 //! replicas.
+//!
+//! A damaged replica is closed, and not opened again. In place of each attempt, it is reported to the controller, which
+//! replaces it like a replica on a lost disk. Its files are then quarantined.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -53,9 +56,6 @@ pub(crate) struct Reconciler {
     removing: Arc<Semaphore>,
     opening: Arc<Semaphore>,
     retries: Retries,
-    /// Replicas that were closed after damage was found in them. Their groups may need them, so they are opened again,
-    /// which does not always find the damage.
-    damaged: BTreeSet<PartitionId>,
     /// Whether `replicas` has changed since the last publication.
     has_changed: bool,
     published: watch::Sender<PublishedTopics>,
@@ -66,10 +66,8 @@ pub(crate) struct Reconciler {
 enum Operation {
     /// Open a replica that this node should have.
     Open,
-    /// Close a replica that has stopped or has to continue alone, so that it can be opened again.
+    /// Close a replica that has stopped, is damaged, or has to continue alone.
     Close,
-    /// Let a damaged replica leave its group, unless the group needs it. What is sound in it can still be read.
-    LeaveGroup,
     /// Remove a replica that this node should no longer have.
     Remove,
 }
@@ -89,7 +87,6 @@ impl Reconciler {
             removing: Arc::new(Semaphore::new(REMOVING_MAX)),
             opening: Arc::new(Semaphore::new(OPENING_MAX)),
             retries: Retries::default(),
-            damaged: BTreeSet::new(),
             has_changed: false,
             published: watch::Sender::new(PublishedTopics::default()),
             changes,
@@ -168,29 +165,20 @@ impl Reconciler {
                 // The settings may have changed while it was opened.
                 if let (Replica::Open(partition), Some(wanted)) = (&replica, self.wanted.get(&id)) {
                     wanted.alter(partition);
-                    if self.damaged.contains(&id) {
-                        partition.mark_damaged();
-                    }
                 }
                 self.shard_logs.extend(shard_log.map(|log| (id, log)));
                 self.replicas.insert(id, replica);
                 self.has_changed = true;
             }
-            Finished::Closed => {
+            Finished::Closed(reason) => {
                 if let Some(wanted) = self.wanted.get(&id) {
                     self.retries.stopped(id, wanted.conditions);
                 }
                 self.shard_logs.remove(&id);
-                let closed = Replica::Failed(Arc::new(OpenReplicaError::Failed { id }));
-                if let Some(Replica::Open(partition)) = self.replicas.insert(id, closed)
-                    && partition.damage().is_some()
-                {
-                    self.damaged.insert(id);
-                }
+                self.replicas.insert(id, Replica::Failed(Arc::new(reason)));
                 self.has_changed = true;
             }
-            Finished::LeftGroup => self.has_changed |= self.shard_logs.remove(&id).is_some(),
-            Finished::StayedInGroup | Finished::Removed => {}
+            Finished::Removed => {}
         }
     }
 
@@ -212,21 +200,25 @@ impl Reconciler {
             if self.busy.contains_key(id) {
                 continue;
             }
-            let Some(wanted) = self.wanted.get(id) else {
-                due.push((*id, Operation::Remove));
-                continue;
-            };
-            if let Replica::Open(partition) = replica
-                && let Some(operation) = due_repair(partition, wanted)
-            {
-                due.push((*id, operation));
+            match (replica, self.wanted.get(id)) {
+                (_, None) => due.push((*id, Operation::Remove)),
+                (Replica::Failed(error), Some(wanted)) if has_left_group(error, wanted) => {
+                    due.push((*id, Operation::Remove))
+                }
+                (Replica::Open(partition), Some(wanted)) if must_close(partition, wanted) => {
+                    due.push((*id, Operation::Close))
+                }
+                _ => {}
             }
         }
         let opening = self.busy.values().filter(|operation| **operation == Operation::Open).count();
         let missing = self.wanted.iter().filter(|(id, wanted)| {
-            !matches!(self.replicas.get(id), Some(Replica::Open(_)))
-                && !self.busy.contains_key(id)
-                && self.retries.is_due(**id, wanted.conditions)
+            let is_closed = match self.replicas.get(id) {
+                Some(Replica::Open(_)) => false,
+                Some(Replica::Failed(error)) => !has_left_group(error, wanted),
+                Some(Replica::Elsewhere) | None => true,
+            };
+            is_closed && !self.busy.contains_key(id) && self.retries.is_due(**id, wanted.conditions)
         });
         let to_open = missing.take(OPENING_QUEUE_MAX.saturating_sub(opening));
         due.extend(to_open.map(|(id, _)| (*id, Operation::Open)));
@@ -286,13 +278,14 @@ impl Reconciler {
         let task: BoxFuture<'static, Finished> = match operation {
             Operation::Open => {
                 let Some(wanted) = self.wanted.get(&id).cloned() else { return };
-                if wanted.first_term.is_some() {
-                    self.damaged.remove(&id);
-                }
+                let damage = match self.replicas.get(&id) {
+                    Some(Replica::Failed(error)) => error.damage().cloned(),
+                    _ => None,
+                };
                 let opening = Arc::clone(&self.opening);
                 async move {
                     let _permit = opening.acquire_owned().await;
-                    store.open(id, wanted).await
+                    store.open(id, wanted, damage).await
                 }
                 .boxed()
             }
@@ -300,23 +293,18 @@ impl Reconciler {
                 let Some(Replica::Open(partition)) = self.replicas.get(&id).cloned() else { return };
                 async move { store.close(id, &partition).await }.boxed()
             }
-            Operation::LeaveGroup => {
-                let Some(Replica::Open(partition)) = self.replicas.get(&id).cloned() else { return };
-                async move { store.leave_group(id, &partition).await }.boxed()
-            }
             Operation::Remove => {
                 let replica = self.replicas.remove(&id);
                 self.shard_logs.remove(&id);
                 self.retries.forget(id);
                 // A replica that was not opened since the start can be newer than the metadata.
                 let may_be_newer = replica.is_none() && metadata.may_lack_placements();
-                let must_keep = self.damaged.remove(&id) || may_be_newer;
                 self.has_changed |= replica.is_some();
                 let removing = Arc::clone(&self.removing);
                 let is_deleted = metadata.was_deleted(id);
                 async move {
                     let _permit = removing.acquire_owned().await;
-                    store.remove(id, replica, is_deleted, must_keep).await
+                    store.remove(id, replica, is_deleted, may_be_newer).await
                 }
                 .boxed()
             }
@@ -369,22 +357,24 @@ impl Reconciler {
     }
 }
 
-/// The operation that an open replica needs because it, or the majority of its group, has failed.
-fn due_repair(partition: &Partition, wanted: &WantedReplica) -> Option<Operation> {
-    if wanted.first_term.is_some() && wanted.replaces(partition.status().last) {
-        return Some(Operation::Close);
+/// Whether an open replica has to be closed, because it or the majority of its group has failed.
+fn must_close(partition: &Partition, wanted: &WantedReplica) -> bool {
+    if partition.has_stopped() || (wanted.first_term.is_some() && wanted.replaces(partition.status().last)) {
+        return true;
     }
-    if partition.damage().is_none() {
-        // It becomes the only voter when it is opened again. A leader can change the members without that, and then no
-        // record is lost.
-        let must_lead_alone =
-            wanted.sole_voter && has_other_voters(partition) && partition.progress().leader.is_none();
-        return (partition.has_stopped() || must_lead_alone).then_some(Operation::Close);
+    if partition.damage().is_some() {
+        // Nothing can replace the only voter, so it continues. Only reads of the damaged records fail.
+        return has_other_voters(partition) || !partition.is_voter();
     }
-    // A replica that the damage has stopped no longer takes part in its group, and only has to be reported.
-    let must_be_reported =
-        partition.has_stopped() && has_other_voters(partition) && !wanted.conditions.is_damaged;
-    (partition.participates() || must_be_reported).then_some(Operation::LeaveGroup)
+    // It becomes the only voter when it is opened again. A leader can change the members without that, and then no
+    // record is lost.
+    wanted.sole_voter && has_other_voters(partition) && partition.progress().leader.is_none()
+}
+
+/// Whether the controller has removed a damaged replica from its group, and has already selected this node for the new
+/// one. The node may not have seen the metadata in between.
+fn has_left_group(error: &OpenReplicaError, wanted: &WantedReplica) -> bool {
+    matches!(error, OpenReplicaError::Replaced { .. }) && !wanted.conditions.is_damaged
 }
 
 /// Whether two definitions are of the same topic: ids of partitions are never reused.
@@ -481,24 +471,26 @@ mod tests {
         Reconciler::new(store, cluster.any().topics.defaults().clone(), changes)
     }
 
-    /// Removes the replica of a partition, and returns how many of its replicas are quarantined.
-    async fn remove(reconciler: &mut Reconciler, id: PartitionId, metadata: &Metadata) -> usize {
+    /// Removes the replica of a partition, and waits for that.
+    async fn remove(reconciler: &mut Reconciler, id: PartitionId, metadata: &Metadata) {
         reconciler.begin(id, Operation::Remove, metadata);
         within(reconciler.operations.join_next()).await.unwrap().unwrap();
-        reconciler.store.storage.quarantined_count(id).unwrap()
     }
 
-    /// Opening its log would not find damage in an older segment.
     #[tokio::test]
-    async fn damaged_replica_that_moves_away_before_it_is_opened_again_is_quarantined() {
+    async fn damaged_replica_is_quarantined_before_the_node_gets_a_new_one() {
         let cluster = TestCluster::start(1).await;
-        let id = PartitionId::new(77);
+        let id = PartitionId::new(1);
         let mut reconciler = reconciler_with(&cluster, id);
-        let closed = Replica::Failed(Arc::new(OpenReplicaError::Failed { id }));
-        reconciler.replicas.insert(id, closed);
-        reconciler.damaged.insert(id);
-        let state = reconciler.store.view.state();
-        assert_eq!(remove(&mut reconciler, id, &state).await, 1);
+        let mut metadata = Metadata::default();
+        for command in [register("node-1"), create_topic("events", 1, 1, Vec::new())] {
+            metadata.apply(&command).unwrap();
+        }
+        reconciler.update_wanted(&metadata);
+        reconciler.replicas.insert(id, Replica::Failed(Arc::new(OpenReplicaError::Replaced { id })));
+        assert_eq!(reconciler.due_operations(), [(id, Operation::Remove)]);
+        remove(&mut reconciler, id, &metadata).await;
+        assert!(cluster.is_quarantined(id));
     }
 
     /// The controller may have lost the command that moved the partition here.
@@ -514,7 +506,8 @@ mod tests {
         for command in [register("node-1"), register("node-2"), create, recover] {
             metadata.apply(&command).unwrap();
         }
-        assert_eq!(remove(&mut reconciler, id, &metadata).await, 1);
+        remove(&mut reconciler, id, &metadata).await;
+        assert!(cluster.is_quarantined(id));
     }
 
     #[tokio::test(start_paused = true)]

@@ -6,24 +6,18 @@ use std::time::Duration;
 
 use futures::future::{BoxFuture, join_all};
 use tokio::time::timeout;
-use varve_controller::{Command, Placement, TopicKind};
+use varve_controller::{Command, TopicKind};
 use varve_env::Env;
 use varve_replica::{
-    CommandLog, CommandLogSettings, Consistency, OpenReplicaError, Partition, PartitionSettings, Peers,
-    RaftSettings, RaftTiming, StateMachine,
+    CommandLog, CommandLogSettings, OpenReplicaError, Partition, Peers, RaftSettings, RaftTiming,
+    StateMachine,
 };
-use varve_storage::{LogId, OpenError, PartitionConfig, Storage};
+use varve_storage::{Damage, LogId, OpenError, PartitionConfig, Storage};
 use varve_types::{NodeId, PartitionId, Term, TopicName};
 
-use crate::cluster::{ClusterView, MetadataState, hand_over};
-use crate::forward::{BrokerRequest, Forwarder, ReplicaReport, Tail};
-use crate::limits::DAMAGED_HAND_OVER_TIMEOUT;
-use crate::local_topics::{AnyCommandLog, EffectiveSettings, Replica, has_other_voters};
-
-/// Shortest and longest pause before a damaged replica that its group needs checks again whether it can leave. The pause
-/// is random, because other damaged replicas of the group may wait too.
-const DAMAGED_CHECK_PAUSE_MIN: Duration = Duration::from_secs(1);
-const DAMAGED_CHECK_PAUSE_MAX: Duration = Duration::from_secs(4);
+use crate::cluster::{ClusterView, MetadataState};
+use crate::forward::Forwarder;
+use crate::local_topics::{AnyCommandLog, EffectiveSettings, Replica};
 
 /// Longest time for the report of a damaged replica to be committed. The next attempt to open the replica reports it
 /// again.
@@ -82,7 +76,7 @@ pub(super) struct WantedReplica {
     /// Whether it has to become the only voter: see [`RaftSettings::sole_voter`]. The metadata clear this before they
     /// add replicas again, so this never removes a new voter.
     pub(super) sole_voter: bool,
-    /// Set if the partition starts again without records on this node: see [`Placement::first_term`].
+    /// Set if the partition starts again without records on this node: see [`varve_controller::Placement::first_term`].
     pub(super) first_term: Option<Term>,
     pub(super) conditions: OpenConditions,
 }
@@ -100,29 +94,48 @@ pub(super) struct OpenConditions {
 pub(super) enum Finished {
     /// The log of commands is set for a shard.
     Opened(OpenConditions, Replica, Option<AnyCommandLog>),
-    Closed,
-    LeftGroup,
-    StayedInGroup,
+    Closed(OpenReplicaError),
     Removed,
 }
 
 impl ReplicaStore {
-    pub(super) async fn open(&self, id: PartitionId, wanted: WantedReplica) -> Finished {
+    /// Opens a replica. If it is damaged, reports it instead. `damage` is what was found in it before: opening a log does
+    /// not read all of it.
+    pub(super) async fn open(
+        &self,
+        id: PartitionId,
+        wanted: WantedReplica,
+        damage: Option<Damage>,
+    ) -> Finished {
         let conditions = wanted.conditions;
-        if wanted.first_term.is_some()
-            && let Err(error) = self.set_former_aside(id, &wanted).await
-        {
-            tracing::error!(topic = %wanted.topic, partition_id = %id, %error, "the partition cannot start again without records: its former replica could not be quarantined");
-            return Finished::Opened(conditions, Replica::Failed(Arc::new(error.into())), None);
-        }
-        let WantedReplica { topic, kind, settings, initial_voters, min_leader_term, sole_voter, .. } = wanted;
-        let settings = match kind {
-            TopicKind::Records => settings.partition(),
-            TopicKind::Groups => PartitionSettings {
-                log: self.group_shards.settings.log.clone(),
-                ..PartitionSettings::default()
-            },
+        let topic = wanted.topic.clone();
+        let opened = match damage {
+            _ if conditions.is_damaged => Err(OpenReplicaError::Replaced { id }),
+            Some(damage) if wanted.first_term.is_none() => Err(damage.into()),
+            _ => self.join(id, wanted).await,
         };
+        match opened {
+            Ok((partition, shard_log)) => Finished::Opened(conditions, Replica::Open(partition), shard_log),
+            Err(error) => {
+                tracing::error!(%topic, partition_id = %id, %error, "partition could not be opened");
+                if error.is_damage() && !conditions.is_damaged {
+                    self.report_damage(id).await;
+                }
+                Finished::Opened(conditions, Replica::Failed(Arc::new(error)), None)
+            }
+        }
+    }
+
+    /// Opens the log of a replica, and joins its group. The log of commands is returned for a shard.
+    async fn join(
+        &self,
+        id: PartitionId,
+        wanted: WantedReplica,
+    ) -> Result<(Partition, Option<AnyCommandLog>), OpenReplicaError> {
+        if wanted.first_term.is_some() {
+            self.set_former_aside(id, &wanted).await?;
+        }
+        let WantedReplica { kind, settings, initial_voters, min_leader_term, sole_voter, .. } = wanted;
         let group = RaftSettings {
             timing: self.timing,
             first_leader: initial_voters.first().copied(),
@@ -130,43 +143,17 @@ impl ReplicaStore {
             min_leader_term,
             sole_voter,
         };
-        let env = &self.env;
-        let storage = &self.storage;
-        let peers = &self.peers;
-        let mut shard_log = None;
-        let opened = match kind {
-            _ if conditions.is_damaged => Partition::open_damaged(env, storage, id, settings).await,
-            TopicKind::Records => Partition::join(env, storage, id, peers, settings, &group).await,
+        match kind {
+            TopicKind::Records => {
+                let Self { env, storage, peers, .. } = self;
+                Ok((Partition::join(env, storage, id, peers, settings.partition(), &group).await?, None))
+            }
             TopicKind::Groups => {
                 let opener = &self.group_shards;
-                match (opener.join)(self, id, &group, opener.settings.clone()).await {
-                    Ok((partition, log)) => {
-                        shard_log = Some(log);
-                        Ok(partition)
-                    }
-                    Err(error) if error.is_damage() => {
-                        Partition::open_damaged(env, storage, id, settings).await
-                    }
-                    Err(error) => Err(error),
-                }
+                let (partition, log) = (opener.join)(self, id, &group, opener.settings.clone()).await?;
+                Ok((partition, Some(log)))
             }
-        };
-        let replica = match opened {
-            Ok(partition) => {
-                if let Some(damage) = partition.damage() {
-                    tracing::error!(%topic, partition_id = %id, %damage, "partition is damaged on this node: it serves only undamaged records until it is replaced");
-                }
-                Replica::Open(partition)
-            }
-            Err(error) => {
-                tracing::error!(%topic, partition_id = %id, %error, "partition could not be opened");
-                if error.is_damage() && !conditions.is_damaged {
-                    self.report_damage(id, None).await;
-                }
-                Replica::Failed(Arc::new(error))
-            }
-        };
-        Finished::Opened(conditions, replica, shard_log)
+        }
     }
 
     /// Quarantines the replica of the former group of a partition that starts again without records, and deletes its
@@ -184,147 +171,41 @@ impl ReplicaStore {
             if !wanted.replaces(last) {
                 return Ok(());
             }
-            match storage.quarantine_partition(id) {
-                Ok(dir) => {
-                    tracing::warn!(partition_id = %id, dir = %dir.display(), "the partition starts again without records: its former replica was quarantined");
-                }
-                Err(OpenError::NoSuchPartition { .. }) => {}
-                Err(error) => return Err(error),
-            }
+            tracing::warn!(partition_id = %id, "the partition starts again without records");
+            storage.quarantine_partition(id)?;
             storage.delete_partition(id)
         };
         self.env.blocking.run(set_aside).await
     }
 
-    /// Lets a damaged replica leave its group, and reports it, so that it is replaced by a new copy. If the group needs
-    /// it, only lets a sound replica lead, and waits for some seconds.
-    ///
-    /// The replica may have stopped before: a leader can find its damage when it copies its log to another replica, and
-    /// openraft then stops. If the group turns out to need the replica, it is closed, to be opened again.
-    pub(super) async fn leave_group(&self, id: PartitionId, partition: &Partition) -> Finished {
-        if partition.participates() {
-            if !self.can_leave_group(id, partition) || !self.others_vote(id, partition).await {
-                self.hand_over_to_sound_replica(id, partition).await;
-                let random_ms = (DAMAGED_CHECK_PAUSE_MAX - DAMAGED_CHECK_PAUSE_MIN).as_millis() as u64;
-                let pause = Duration::from_millis(self.env.entropy.below(random_ms));
-                drop(timeout(DAMAGED_CHECK_PAUSE_MIN + pause, self.wait_until_moved_away(id)).await);
-                return Finished::StayedInGroup;
-            }
-            tracing::error!(partition_id = %id, "partition has found damage in its log: it leaves its group");
-            // Fails at once unless this replica leads.
-            drop(timeout(DAMAGED_HAND_OVER_TIMEOUT, hand_over(partition, None)).await);
-        }
-        let leader = partition.progress().leader;
-        partition.stop().await;
-        // Without other voters, nothing can replace the replica, and `manage_memberships` reports the damage.
-        if !has_other_voters(partition) || self.report_damage(id, leader).await {
-            return Finished::LeftGroup;
-        }
-        self.close(id, partition).await
-    }
-
-    /// Returns once the node should no longer have this replica of the partition. Soon after that, it can be selected
-    /// for a new one, and must have removed the old one by then.
-    async fn wait_until_moved_away(&self, id: PartitionId) {
+    /// Reports to the controller that this node's replica is damaged, so that a new copy replaces it. The replica is
+    /// never opened again then, so it is only reported while the others can continue without it. Otherwise it may have
+    /// the only copy of a record. Replicas stop before they ask, so that two damaged ones cannot rely on each other.
+    async fn report_damage(&self, id: PartitionId) {
         let this = self.view.this();
-        let mut metadata = self.view.metadata.follow();
-        // The node on which the partition starts again replaces its former replica at once.
-        let starts_again_here =
-            |placement: &Placement| placement.first_term.is_some() && placement.replicas.contains(&this);
-        let must_keep = |placement: &Placement| placement.hosts(this) && !starts_again_here(placement);
-        let moved = |state: &Arc<MetadataState>| !state.placement(id).is_some_and(must_keep);
-        drop(metadata.wait_for(moved).await);
-    }
-
-    /// Whether the group of a damaged replica can probably do without it: the group has a leader, and the other voters
-    /// are a majority.
-    ///
-    /// Otherwise the replica stays, because its log is complete apart from the damage. If two replicas were damaged in
-    /// different places and both left, the partition would stop for good: the third one could not be elected, and no
-    /// report would succeed.
-    fn can_leave_group(&self, id: PartitionId, partition: &Partition) -> bool {
-        if !has_other_voters(partition) {
-            return true;
-        }
-        let Ok(members) = partition.members() else { return false };
-        let this = self.view.this();
-        let alive = self.view.alive();
-        let state = self.view.state();
-        let Some(placement) = state.placement(id) else { return false };
-        let is_sound =
-            |node: &NodeId| *node != this && alive.contains(node) && !placement.damaged.contains(node);
-        let sound = members.voters.iter().copied().filter(is_sound).count();
-        partition.progress().leader.is_some() && !members.changing && sound * 2 > members.voters.len()
-    }
-
-    /// Asks the other voters whether they vote. Returns whether those that do are a majority of the group. A node can be
-    /// alive and still be opening its replica, because a start after a crash reads the whole last segment, or be unable
-    /// to open it. If this replica left meanwhile, the group would lose its majority until it returns, and the same
-    /// would repeat.
-    async fn others_vote(&self, id: PartitionId, partition: &Partition) -> bool {
-        if !has_other_voters(partition) {
-            return true;
-        }
-        let Ok(members) = partition.members() else { return false };
-        self.voting_replicas(id, partition).await.len() * 2 > members.voters.len()
-    }
-
-    /// Lets a sound replica lead instead of this damaged one. Nodes with a full disk are left out, because they would
-    /// accept no records.
-    async fn hand_over_to_sound_replica(&self, id: PartitionId, partition: &Partition) {
-        if partition.progress().leader != Some(self.view.this()) {
-            return;
-        }
-        let full = self.view.full_disks();
-        for (node, report) in self.voting_replicas(id, partition).await {
-            if !report.has_failed
-                && !full.contains(&node)
-                && let Ok(Ok(())) = timeout(DAMAGED_HAND_OVER_TIMEOUT, hand_over(partition, Some(node))).await
-            {
-                return;
-            }
-        }
-    }
-
-    /// The reports of the other replicas that vote in a group.
-    async fn voting_replicas(&self, id: PartitionId, partition: &Partition) -> Vec<(NodeId, ReplicaReport)> {
-        let voters = partition.members().unwrap_or_default().voters.into_iter();
-        let reports = voters.filter(|node| *node != self.view.this()).map(|node| async move {
+        let Some(placement) = self.view.state().placement(id).cloned() else { return };
+        let answers = placement.hosting().filter(|node| *node != this).map(|node| async move {
             let report = self.forwarder.describe_replica(node, id).await?;
-            (report.votes == Some(true)).then_some((node, report))
+            (report.votes == Some(true) && !report.has_failed).then_some(node)
         });
-        join_all(reports).await.into_iter().flatten().collect()
-    }
-
-    /// Reports to the controller that this node's replica is damaged, so that a new copy replaces it. The replica never
-    /// votes again then, so it is only reported while the others have a majority without it. Otherwise an operator may
-    /// still restore its files. Returns whether it was reported. `leader` is the group's leader, if known.
-    async fn report_damage(&self, id: PartitionId, leader: Option<NodeId>) -> bool {
-        let this = self.view.this();
-        let leader = leader.or_else(|| self.view.leader_hint(id)).filter(|leader| *leader != this);
-        let Some(leader) = leader else { return false };
-        let read = BrokerRequest::Tail { partition: id, consistency: Consistency::Linearizable };
-        if self.forwarder.try_read::<Tail>(leader, &read).await.is_none() {
-            return false;
+        let intact: Vec<NodeId> = join_all(answers).await.into_iter().flatten().collect();
+        if !placement.can_continue_with(&intact) {
+            tracing::error!(partition_id = %id, ?intact, "a damaged replica cannot be replaced: too few intact ones are running");
+            return;
         }
         let command = Command::Report { node: this, leading: Vec::new(), damaged: vec![id] };
         match timeout(DAMAGE_REPORT_TIMEOUT, self.view.metadata.propose(command)).await {
-            Ok(Ok(Ok(_))) => {
-                tracing::warn!(partition_id = %id, "partition will be copied from another node");
-                true
-            }
+            Ok(Ok(Ok(_))) => tracing::warn!(partition_id = %id, "partition will be copied from another node"),
             Ok(Ok(Err(error))) => {
                 tracing::warn!(partition_id = %id, %error, "the controller refused the report of a damaged replica");
-                false
             }
-            Ok(Err(_)) | Err(_) => false,
+            Ok(Err(_)) | Err(_) => {}
         }
     }
 
     /// Stops a replica, if it was opened, and removes its files. Those of a damaged one are kept in quarantine, unless
     /// the partition was deleted. Those of a sound one stay if the node should have the replica again. With `must_keep`
-    /// they are quarantined in any case: opening a log does not always find damage that was found before, and a sound
-    /// replica can have records that no other has.
+    /// they are quarantined in any case: a sound replica can have records that no other has.
     pub(super) async fn remove(
         &self,
         id: PartitionId,
@@ -375,15 +256,15 @@ impl ReplicaStore {
         !is_current || state.placement(id).is_some_and(|placement| placement.hosts(self.view.this()))
     }
 
-    /// Stops a replica and closes its files, so that it can be opened again. Dropping the replica would not suffice: a
-    /// request has handles of all replicas of its topic, and may last long.
+    /// Stops a replica and closes its files, so that it can be opened again or replaced. Dropping the replica would not
+    /// suffice: a request has handles of all replicas of its topic, and may last long.
     pub(super) async fn close(&self, id: PartitionId, partition: &Partition) -> Finished {
         if partition.has_stopped() {
-            tracing::error!(partition_id = %id, "partition has failed: opening it again");
+            tracing::error!(partition_id = %id, "partition has failed");
         }
         partition.stop().await;
         self.close_files(id).await;
-        Finished::Closed
+        Finished::Closed(partition.damage().map_or(OpenReplicaError::Failed { id }, OpenReplicaError::from))
     }
 
     async fn close_files(&self, id: PartitionId) {
@@ -422,21 +303,8 @@ impl ReplicaStore {
     /// copy can be created here.
     async fn quarantine_files(&self, id: PartitionId) {
         let storage = self.storage.clone();
-        let quarantine = move || match storage.quarantine_partition(id) {
-            Err(OpenError::NoSuchPartition { .. }) if storage.votes().get(id).is_some() => {
-                storage.mark_removed(id).map(|()| None)
-            }
-            Err(OpenError::NoSuchPartition { .. }) => Ok(None),
-            quarantined => quarantined.map(Some),
-        };
-        match self.env.blocking.run(quarantine).await {
-            Ok(Some(dir)) => {
-                tracing::warn!(partition_id = %id, dir = %dir.display(), "partition was quarantined")
-            }
-            Ok(None) => {}
-            Err(error) => {
-                tracing::error!(partition_id = %id, %error, "partition could not be quarantined")
-            }
+        if let Err(error) = self.env.blocking.run(move || storage.quarantine_partition(id)).await {
+            tracing::error!(partition_id = %id, %error, "partition could not be quarantined");
         }
     }
 
@@ -470,7 +338,7 @@ impl ReplicaStore {
         let storage = self.storage.clone();
         let opened =
             self.env.blocking.run(move || storage.open_partition(id, PartitionConfig::default())).await;
-        opened.map_or_else(|error| error.is_disk_full(), |log| log.damage().is_none())
+        opened.err().is_none_or(|error| error.is_disk_full())
     }
 }
 
@@ -562,7 +430,7 @@ mod tests {
         let failed = Replica::Failed(Arc::new(OpenReplicaError::Storage(error)));
         within(store.remove(id, Some(failed), false, false)).await;
         assert!(store.storage.was_removed(id).unwrap());
-        assert_eq!(store.storage.quarantined_count(id).unwrap(), 0);
+        assert!(!cluster.is_quarantined(id));
     }
 
     #[tokio::test]
@@ -575,40 +443,17 @@ mod tests {
         let closed = Replica::Failed(Arc::new(OpenReplicaError::Failed { id }));
         within(store.remove(id, Some(closed), false, false)).await;
         assert!(store.storage.was_removed(id).unwrap());
-        assert_eq!(store.storage.quarantined_count(id).unwrap(), 0);
-    }
-
-    /// Another damaged replica may have left at the same moment. The third one then needs this one.
-    #[tokio::test]
-    async fn damaged_replica_stays_while_its_group_has_no_leader() {
-        let cluster = TestCluster::start(3).await;
-        cluster.create_topic("events", 1).await;
-        let store = cluster.replica_store();
-        let (id, replica) = dispensable_replica(&cluster, &store).await;
-        cluster.network.isolate(store.view.this());
-        until("it knows no leader", async || replica.progress().leader.is_none().then_some(())).await;
-        assert!(!store.can_leave_group(id, &replica));
+        assert!(!cluster.is_quarantined(id));
     }
 
     /// The nodes of this cluster are alive, but do not answer requests, like nodes that are starting.
     #[tokio::test]
-    async fn damaged_replica_stays_until_the_others_confirm_that_they_vote() {
+    async fn damaged_replica_is_not_reported_until_the_others_confirm_that_they_vote() {
         let cluster = TestCluster::start(3).await;
         cluster.create_topic("events", 1).await;
         let store = cluster.replica_store();
-        let (id, replica) = dispensable_replica(&cluster, &store).await;
-        assert!(matches!(within(store.leave_group(id, &replica)).await, Finished::StayedInGroup));
-        assert!(replica.participates());
-    }
-
-    /// The replica on the first node, once its group has a leader and other voters.
-    async fn dispensable_replica(cluster: &TestCluster, store: &ReplicaStore) -> (PartitionId, Partition) {
-        let find_replica = async || {
-            let target = cluster.any().topics.known("events")?.partition(0).ok()?;
-            let (id, Replica::Open(replica)) = (target.id(), target.replica()) else { return None };
-            let can_leave = replica.is_voter() && store.can_leave_group(id, replica);
-            can_leave.then(|| (id, replica.clone()))
-        };
-        until("the group can do without the replica", find_replica).await
+        let id = store.view.state().topic("events").unwrap().partitions[0];
+        within(store.report_damage(id)).await;
+        assert!(store.view.state().placement(id).unwrap().damaged.is_empty());
     }
 }

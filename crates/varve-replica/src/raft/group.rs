@@ -91,7 +91,7 @@ pub(crate) struct RaftGroup {
 }
 
 impl RaftGroup {
-    /// Starts a replica on an undamaged log. `commands` is the state machine of a command log.
+    /// Starts a replica. `commands` is the state machine of a command log.
     pub(crate) fn start<'a>(
         env: &'a Env,
         storage: &'a Storage,
@@ -102,7 +102,12 @@ impl RaftGroup {
         commands: Option<Box<dyn ErasedStateMachine>>,
     ) -> BoxFuture<'a, Result<Arc<Self>, OpenReplicaError>> {
         // Boxed, so that the futures of the callers do not contain the deeply nested ones of openraft.
-        Self::start_unboxed(env, storage, id, peers, settings, log, commands).boxed()
+        async move {
+            let started = Self::start_unboxed(env, storage, id, peers, settings, log.clone(), commands).await;
+            // The start reads entries that opening the log has not checked.
+            started.map_err(|error| log.damage().map_or(error, OpenReplicaError::from))
+        }
+        .boxed()
     }
 
     async fn start_unboxed(
@@ -393,7 +398,7 @@ impl RaftGroup {
 
     /// Stops the replica, so that a new copy replaces it.
     pub(super) fn stop_as_damaged(&self) {
-        self.log.mark_end_lost("the leader has other committed entries");
+        self.log.report_damage("the leader has other committed entries");
         self.stopping.store(true, Ordering::Relaxed);
         let raft = self.raft.clone();
         drop(varve_env::spawn_task(async move { drop(raft.shutdown().await) }));

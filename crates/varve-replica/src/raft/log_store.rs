@@ -470,6 +470,14 @@ impl RaftLogReader<Types> for LogReader {
         R: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
         let (mut next, until) = self.bounds(&range);
+        // A damaged batch in an old segment must not prevent the start of a partition's only replica.
+        if next.next() == until {
+            let log = self.log.clone();
+            let header = self.blocking.run(move || log.batch_header(next)).await;
+            if let Some(header) = header.map_err(io::Error::other)? {
+                return Ok(vec![LogEntry::stored(header)]);
+            }
+        }
         let mut entries = Vec::new();
         while next < until {
             let mut more = self.entries(next, until, READ_BYTES_MAX).await?;

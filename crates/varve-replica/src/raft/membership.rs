@@ -522,7 +522,7 @@ pub(crate) fn decode(mut bytes: &[u8]) -> Option<RaftMembership> {
 }
 
 /// Whether the node is the only voter and no change is in progress.
-pub(crate) fn is_sole_voter(membership: Option<&StoredMembership>, node: NodeId) -> bool {
+fn is_sole_voter(membership: Option<&StoredMembership>, node: NodeId) -> bool {
     let Some(membership) = membership.and_then(|stored| decode(&stored.body)) else { return false };
     matches!(membership.get_joint_config().as_slice(), [only] if *only == BTreeSet::from([node.get()]))
 }

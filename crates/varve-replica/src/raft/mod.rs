@@ -42,7 +42,6 @@ mod workarounds;
 pub(crate) use commands::{CommandApplier, CommandSnapshot, Responses};
 pub(crate) use group::RaftGroup;
 pub(crate) use proposer::Proposer;
-pub(crate) use state_machine::last_known_state;
 
 #[cfg(any(test, feature = "testing"))]
 pub use memory_network::MemoryNetwork;

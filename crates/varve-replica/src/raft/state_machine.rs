@@ -24,7 +24,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::{Notify, watch};
 use varve_env::Blocking;
 use varve_storage::{EndState, Entry, EntryKind, LogId, OpenError, PartitionLog, ProducerTable};
-use varve_types::{Index, NodeId};
+use varve_types::Index;
 
 /// Bytes of applied entries after which the applied position is saved. A start applies the entries after the saved
 /// position again.
@@ -291,7 +291,6 @@ fn start_state(log: &PartitionLog) -> io::Result<EndState> {
     let Some(last) = saved.last.filter(|last| Some(*last) > first.last) else { return Ok(first) };
     if log.log_id_at(last.index).map_err(io::Error::other)? != Some(last) {
         // Only durable entries are saved as applied, so this is damage that opening the log could not detect.
-        log.mark_end_lost("entries are missing that were applied on this node");
         return Err(lost_entries(format!("the log lacks entry {last}, which was applied before")));
     }
     Ok(EndState { log_start_offset: saved.log_start_offset.max(first.log_start_offset), ..saved })
@@ -323,25 +322,6 @@ fn commands_start_state(
 /// The error for a log or a snapshot that lacks durable entries.
 fn lost_entries(reason: String) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, reason)
-}
-
-/// The last known commit state of a damaged log, which does not participate in its group. Blocks.
-///
-/// The entries up to the saved applied position are committed. If `this_node` is the only voter, all others are too.
-pub(crate) fn last_known_state(log: &PartitionLog, this_node: Option<NodeId>) -> CommitState {
-    let mut known = CommitState::unknown();
-    let progress = &mut known.progress;
-    if let Ok(applied) = start_state(log) {
-        progress.high_watermark = applied.next_offset;
-        progress.log_start_offset = applied.log_start_offset;
-    }
-    let end = log.end_state();
-    if this_node.is_some_and(|node| membership::is_sole_voter(end.membership.as_ref(), node)) {
-        progress.high_watermark = progress.high_watermark.max(end.next_offset);
-        progress.log_start_offset = progress.log_start_offset.max(end.log_start_offset);
-    }
-    progress.high_watermark = progress.high_watermark.max(progress.log_start_offset);
-    known
 }
 
 impl RaftStateMachine<Types> for ReplicaStateMachine {

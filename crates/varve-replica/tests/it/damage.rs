@@ -1,19 +1,14 @@
 use crate::cluster::{Cluster, GROUP, until};
 use crate::fixture::{Fixture, PARTITION, append, batch, values, within};
-use futures::FutureExt;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
-use std::path::PathBuf;
 use std::time::Duration;
 use varve_env::disk::{CrashMode, Disk, OpKind};
-use varve_replica::{
-    Consistency, OpenReplicaError, PartitionSettings, ProduceError, RaftGroupError, ReadError, Start,
-};
-use varve_storage::PartitionConfig;
+use varve_replica::{OpenReplicaError, PartitionSettings};
 use varve_types::{NodeId, Offset};
 
 #[tokio::test]
-async fn damage_is_reported_and_never_served() {
+async fn a_damaged_replica_does_not_open() {
     let fixture = Fixture::new();
     let partition = fixture.partition().await;
     for n in 0..10 {
@@ -27,31 +22,9 @@ async fn damage_is_reported_and_never_served() {
     disk.flip(&segment, at as u64, 0x10).unwrap();
 
     let fixture = Fixture::on(disk, fixture.clock);
-    let partition = fixture.partition().await;
-    let damage = partition.status().damage.expect("later frames confirm that the entry was durable");
+    let refused = fixture.join(PartitionSettings::default()).await.unwrap_err();
+    let damage = refused.damage().expect("later frames confirm that the entry was durable");
     assert_eq!(damage.file, segment);
-    let undamaged = within(partition.read(Offset::new(0), None, 1 << 20)).await.unwrap();
-    assert_eq!(undamaged.batches.len(), 4, "the records before the damage are served");
-    let refused = within(partition.read(Offset::new(4), None, 1 << 20)).await.unwrap_err();
-    assert!(matches!(refused, ReadError::Damaged(_)), "{refused}");
-    let refused = append(&partition, batch(&["more"])).await.unwrap_err();
-    assert!(matches!(refused, ProduceError::Damaged(_)), "{refused}");
-}
-
-/// No other replica takes over, so clients must not try again.
-#[tokio::test]
-async fn the_only_replica_reports_its_damage_after_it_has_stopped() {
-    let fixture = Fixture::new();
-    let partition = fixture.partition().await;
-    append(&partition, batch(&["before"])).await.unwrap();
-    partition.mark_damaged();
-    within(partition.stop()).await;
-    let refused = append(&partition, batch(&["more"])).await.unwrap_err();
-    assert!(matches!(refused, ProduceError::Damaged(_)), "{refused}");
-    let refused = within(partition.barrier(Consistency::Linearizable)).await.unwrap_err();
-    assert!(matches!(refused, ReadError::NotLeader { leader: None }), "{refused}");
-    let undamaged = within(partition.read(Offset::new(0), None, 1 << 20)).await.unwrap();
-    assert_eq!(undamaged.batches.len(), 1);
 }
 
 /// The last frame of a log looks the same after damage as after an append that was interrupted by a crash. The saved
@@ -72,13 +45,8 @@ async fn missing_records_that_were_applied_are_damage() {
 
     let fixture = Fixture::on(disk, fixture.clock);
     for _ in 0..2 {
-        let partition = fixture.partition().await;
-        assert!(partition.status().damage.is_some());
-        assert!(matches!(partition.members(), Err(RaftGroupError::Damaged)));
-        let found = within(partition.read(Offset::new(0), None, 1 << 20)).await.unwrap();
-        assert_eq!(found.batches.len(), 2, "the records before the damage are served");
-        let refused = within(partition.read(Offset::new(2), None, 1 << 20)).await.unwrap_err();
-        assert!(matches!(refused, ReadError::Damaged(_)), "{refused}");
+        let refused = fixture.join(PartitionSettings::default()).await.unwrap_err();
+        assert!(refused.is_damage(), "{refused}");
     }
 }
 
@@ -104,48 +72,6 @@ async fn a_damaged_applied_position_is_ignored() {
     }
 }
 
-/// The last segment has a damaged header and earlier segments are deleted, so the end of the log is unknown.
-#[tokio::test]
-async fn a_trimmed_log_with_a_damaged_end_opens_for_reads() {
-    let log = PartitionConfig { segment_bytes: 64 * 1024, ..PartitionConfig::default() };
-    let settings = PartitionSettings { log, ..PartitionSettings::default() };
-    let fixture = Fixture::new();
-    let partition = fixture.partition_with(settings.clone()).await;
-    let value = "x".repeat(16 * 1024);
-    for _ in 0..12 {
-        append(&partition, batch(&[&value])).await.unwrap();
-    }
-    within(partition.trim(Offset::new(4))).await.unwrap();
-    until("the first segment is deleted", || {
-        let is_first = |path: &PathBuf| path.ends_with("00000000000000000000-0000000001.log");
-        (!fixture.disk.files().iter().any(is_first)).then_some(())
-    })
-    .await;
-    within(partition.stop()).await;
-    drop(partition);
-    fixture.storage.close().unwrap();
-    let disk = fixture.disk.crash(CrashMode::ProcessOnly);
-    let segments: Vec<_> =
-        disk.files().into_iter().filter(|path| path.extension().is_some_and(|e| e == "log")).collect();
-    disk.flip(segments.last().unwrap(), 20, 0xff).unwrap();
-
-    let fixture = Fixture::on(disk, fixture.clock);
-    let partition = fixture.partition_with(settings).await;
-    assert!(partition.status().damage.is_some());
-    let progress = partition.progress();
-    assert!(progress.log_start_offset < progress.high_watermark, "earlier records are served: {progress:?}");
-    let resolve = async |start| within(partition.resolve(start, true)).await.unwrap();
-    assert_eq!(resolve(Start::Earliest).await, progress.log_start_offset);
-    assert_eq!(resolve(Start::Offset(Offset::new(0))).await, progress.log_start_offset);
-    assert_eq!(resolve(Start::TailMinus(100)).await, progress.log_start_offset);
-    assert_eq!(resolve(Start::Tail).await, progress.high_watermark);
-    // A reader must not wait there for records that were lost.
-    for offset in [progress.high_watermark, Offset::new(11), Offset::new(100)] {
-        let refused = within(partition.read(offset, None, 1 << 20)).await.unwrap_err();
-        assert!(matches!(refused, ReadError::Damaged(_)), "{refused}");
-    }
-}
-
 #[tokio::test]
 async fn a_missing_log_is_not_created_again() {
     let fixture = Fixture::new();
@@ -160,7 +86,7 @@ async fn a_missing_log_is_not_created_again() {
 }
 
 #[tokio::test]
-async fn a_damaged_replica_is_recreated_with_its_id() {
+async fn a_quarantined_replica_is_recreated_with_its_id() {
     let mut cluster = Cluster::new(3).await;
     let large = "x".repeat(10_000);
     for _ in 0..10 {
@@ -169,14 +95,7 @@ async fn a_damaged_replica_is_recreated_with_its_id() {
     cluster.wait_in_sync().await;
     let leader = cluster.leader().await;
     let damaged = *cluster.nodes.keys().find(|node| **node != leader).unwrap();
-    let disk = cluster.cut_power(damaged).await;
-    let segment =
-        disk.files().into_iter().find(|path| path.extension().is_some_and(|end| end == "log")).unwrap();
-    disk.flip(&segment, 20_000, 1).unwrap();
-    cluster.start(damaged, disk).await;
-    let partition = cluster.partition(damaged).clone();
-    assert!(partition.status().damage.is_some());
-    assert!(matches!(partition.members(), Err(RaftGroupError::Damaged)));
+    within(cluster.partition(damaged).stop()).await;
 
     let rest: BTreeSet<NodeId> = cluster.nodes.keys().copied().filter(|node| *node != damaged).collect();
     let among: Vec<NodeId> = rest.iter().copied().collect();
@@ -185,12 +104,11 @@ async fn a_damaged_replica_is_recreated_with_its_id() {
     cluster.append_among(&among, batch(&["meanwhile"])).await;
 
     let storage = cluster.nodes[&damaged].storage.clone();
-    let aside = storage.quarantine_partition(GROUP).unwrap();
-    drop((partition, storage));
+    let aside = storage.quarantine_partition(GROUP).unwrap().unwrap();
+    drop(storage);
     let disk = cluster.cut_power(damaged).await;
     assert!(disk.files().iter().any(|path| path.starts_with(&aside)));
     cluster.start(damaged, disk).await;
-    assert_eq!(cluster.partition(damaged).status().damage.map(|damage| damage.reason), None);
     let leader = cluster.leader_among(&among).await;
     // Until it has recorded that it has caught up, it grants no votes, so it must not become a voter.
     cluster.nodes[&damaged].disk.fail_from(OpKind::Remove, 0, ErrorKind::Other);
@@ -224,7 +142,7 @@ async fn a_replica_continues_alone_if_its_owner_decides_that() {
     cluster.sole_voter = Some(survivor);
     cluster.start(survivor, disks.remove(&survivor).unwrap()).await;
     cluster.append(batch(&["alone"])).await;
-    let members = cluster.partition(survivor).members().unwrap();
+    let members = cluster.partition(survivor).members();
     assert_eq!(members.voters, BTreeSet::from([survivor]));
     let term = cluster.partition(survivor).progress().term;
     cluster.restart(survivor).await;
@@ -273,29 +191,4 @@ async fn a_replica_with_records_that_its_group_has_lost_stops() {
     assert!(returned.damage().is_some(), "a new copy must replace it");
     adding.abort();
     assert_eq!(values(cluster.partition(survivor), 0).await, ["before", "instead"]);
-}
-
-/// A group may need a damaged replica, which therefore remains a member and gets new records.
-#[tokio::test]
-async fn a_damaged_member_is_read_like_a_sound_one() {
-    let mut cluster = Cluster::new(3).await;
-    cluster.append(batch(&["0"])).await;
-    let node = NodeId::new(1);
-    let end = cluster.wait_in_sync().await;
-    let disk = cluster.cut_power(node).await;
-    cluster.network.isolate(node);
-    cluster.start(node, disk).await;
-    let partition = cluster.partition(node);
-    partition.mark_damaged();
-    assert!(partition.recovered().now_or_never().is_none(), "it does not know yet what is committed");
-    cluster.network.heal();
-    within(partition.recovered()).await.unwrap();
-
-    cluster.network.isolate(node);
-    until("it knows no leader", || partition.progress().leader.is_none().then_some(())).await;
-    let read = within(partition.read(end, None, 1)).await.unwrap();
-    assert!(read.batches.is_empty());
-    within(partition.stop()).await;
-    let refused = within(partition.read(end, None, 1)).await.unwrap_err();
-    assert!(matches!(refused, ReadError::Damaged(_)), "{refused}");
 }

@@ -61,8 +61,7 @@ impl Fixture {
         self.partition_with(PartitionSettings::default()).await
     }
 
-    /// The partition with this node as its only member, after it has recovered its committed records. A damaged one is
-    /// returned as it is.
+    /// The partition with this node as its only member, after it has recovered its committed records.
     pub(crate) async fn partition_with(&self, settings: PartitionSettings) -> Partition {
         let partition = self.join(settings).await.unwrap();
         within(partition.recovered()).await.unwrap();

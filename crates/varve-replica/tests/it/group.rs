@@ -329,7 +329,7 @@ async fn a_proposal_in_flight_is_answered_after_a_later_one_was_given_up() {
     let in_flight = within(partition.enqueue(produce(batch(&["unsure"])))).await.unwrap();
     let lease = Duration::from_millis(2 * election_ms);
     until("the lease of the leader has expired", || {
-        let followers = partition.followers().unwrap();
+        let followers = partition.followers();
         let is_silent = followers.values().all(|state| state.silent_for.is_some_and(|silent| silent > lease));
         is_silent.then_some(())
     })
@@ -531,7 +531,7 @@ async fn a_group_grows_from_one_to_three_to_five_under_load() {
         }
         let voters: BTreeSet<NodeId> = (1..=size).map(NodeId::new).collect();
         within(cluster.partition(NodeId::new(1)).change_voters(&voters)).await.unwrap();
-        let members = cluster.partition(NodeId::new(1)).members().unwrap();
+        let members = cluster.partition(NodeId::new(1)).members();
         assert_eq!((members.voters, members.changing), (voters, false));
         for _ in 0..5 {
             cluster.append(batch(&[&written.to_string()])).await;
@@ -604,15 +604,12 @@ async fn add_learner_returns_once_the_learner_has_caught_up() {
     cluster.start(learner, FaultyDisk::new(2)).await;
     within(cluster.partition(leader).add_learner(learner)).await.unwrap();
     assert_eq!(cluster.partition(learner).status().next_offset, end);
-    let known = cluster.partition(leader).followers().unwrap()[&learner];
+    let known = cluster.partition(leader).followers()[&learner];
     assert_eq!(
         (known.matched, known.lag_entries),
         (cluster.partition(leader).status().last.map(|l| l.index), 0)
     );
-    assert!(
-        cluster.partition(learner).followers().unwrap().is_empty(),
-        "only the leader knows the followers"
-    );
+    assert!(cluster.partition(learner).followers().is_empty(), "only the leader knows the followers");
 }
 
 #[tokio::test]
@@ -622,7 +619,7 @@ async fn a_leader_that_has_removed_itself_makes_no_further_changes() {
     let leader = cluster.leader().await;
     let partition = cluster.partition(leader);
     let rest: BTreeSet<NodeId> =
-        partition.members().unwrap().voters.into_iter().filter(|node| *node != leader).collect();
+        partition.members().voters.into_iter().filter(|node| *node != leader).collect();
     // The leader continues to lead until the others know of its removal.
     within(partition.change_voters(&rest)).await.unwrap();
     for _ in 0..100 {
@@ -648,7 +645,7 @@ async fn a_voter_is_only_removed_once_the_others_can_commit_without_it() {
     cluster.append_among(&[leader, removed], batch(&["2"])).await;
     cluster.start(lagging, disk).await;
     within(partition.change_voters(&kept)).await.unwrap();
-    assert_eq!(partition.members().unwrap().voters, kept);
+    assert_eq!(partition.members().voters, kept);
     cluster.append_among(&[leader, lagging], batch(&["3"])).await;
 }
 
@@ -679,13 +676,13 @@ async fn an_unreachable_learner_blocks_only_its_own_addition() {
         let waited = tokio::time::timeout(Duration::from_millis(50), partition.add_learner(learner)).await;
         assert!(waited.is_err(), "{waited:?}");
     }
-    assert_eq!(partition.members().unwrap().learners, BTreeSet::from([learner]));
+    assert_eq!(partition.members().learners, BTreeSet::from([learner]));
     let last = partition.status().last.unwrap().index.get();
     assert_eq!(last, 3, "the learner is added once: initial members, blank entry, batch, learner");
     let both = BTreeSet::from([leader, learner]);
     let refused = within(partition.change_voters(&both)).await;
     assert!(matches!(refused, Err(RaftGroupError::Refused { .. })), "{refused:?}");
-    assert!(partition.followers().unwrap()[&learner].silent_for.is_none());
+    assert!(partition.followers()[&learner].silent_for.is_none());
     cluster.append(batch(&["1"])).await;
     cluster.start(learner, FaultyDisk::new(2)).await;
     within(partition.add_learner(learner)).await.unwrap();
@@ -710,7 +707,7 @@ async fn leadership_is_only_transferred_to_an_up_to_date_voter() {
     within(partition.transfer_leadership(old)).await.unwrap();
     cluster.cut_power(down).await;
     until("the stopped node is silent for long enough", || {
-        let silent = partition.followers().unwrap().get(&down)?.silent_for?;
+        let silent = partition.followers().get(&down)?.silent_for?;
         (silent > Duration::from_secs(2)).then_some(())
     })
     .await;
@@ -735,15 +732,14 @@ async fn a_cancelled_change_of_voters_is_completed() {
     cluster.network.set_delay(Duration::from_millis(20));
     let voters: BTreeSet<NodeId> = (1..=3).map(NodeId::new).collect();
     let partition = cluster.partition(leader);
-    let has_begun =
-        until("the change has begun", || (partition.members().unwrap().voters == voters).then_some(()));
+    let has_begun = until("the change has begun", || (partition.members().voters == voters).then_some(()));
     tokio::select! {
         biased;
         () = has_begun => {}
         changed = partition.change_voters(&voters) => panic!("the change was not cancelled: {changed:?}"),
     }
     until("the voters have changed", || {
-        let members = partition.members().unwrap();
+        let members = partition.members();
         (members.voters == voters && !members.changing).then_some(())
     })
     .await;
@@ -776,7 +772,7 @@ async fn a_follower_with_a_full_disk_does_not_block_the_group() {
     for _ in 0..20 {
         cluster.append_among(&rest, batch(&[&large])).await;
     }
-    let lag = cluster.partition(cluster.leader_among(&rest).await).followers().unwrap()[&full].lag_entries;
+    let lag = cluster.partition(cluster.leader_among(&rest).await).followers()[&full].lag_entries;
     assert!(lag > 0, "the full disk has no space for the batches");
     assert!(refuses_requests(&cluster, full).await, "requests do not accumulate meanwhile");
     cluster.nodes[&full].disk.set_capacity(None);

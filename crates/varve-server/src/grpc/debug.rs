@@ -162,8 +162,7 @@ fn replica(topic: &str, number: u32, id: PartitionId, local: &Replica) -> Option
         Replica::Open(partition) => partition,
     };
     let status = partition.status();
-    let followers = partition.followers().unwrap_or_default();
-    let followers: Vec<Value> = followers
+    let followers: Vec<Value> = partition.followers()
         .into_iter()
         .map(|(node, state)| {
             json!({
@@ -179,7 +178,7 @@ fn replica(topic: &str, number: u32, id: PartitionId, local: &Replica) -> Option
         "next_offset": status.next_offset.get(), "last_entry": status.last.map(|last| last.to_string()),
         "last_append_time_ms": status.last_append_time.get(), "size_bytes": status.size_bytes,
         "damage": status.damage.map(|damage| damage.to_string()), "disk_full": status.disk_full, "stopped": status.stopped,
-        "members": partition.members().ok().map(|members| format!("{members:?}")), "followers": followers,
+        "members": format!("{:?}", partition.members()), "followers": followers,
     }))
 }
 

@@ -418,7 +418,7 @@ fn replica_in_rack(call: &Call, target: &TopicPartition, rack: &str, offset: Off
     let placement = state.placement(target.id())?;
     // A new replica takes long to copy the records. It would refuse the client, which then asks the leader again, and
     // the leader would send it back.
-    let followers = replica.followers().ok()?;
+    let followers = replica.followers();
     let is_in_sync = |node: &NodeId| followers.get(node).is_some_and(FollowerState::is_in_sync);
     let is_sound =
         |node: &NodeId| alive.contains(node) && !placement.damaged.contains(node) && is_in_sync(node);

@@ -71,15 +71,7 @@ async fn try_find_offset(
     let ctx = call.without_forwarding();
     match timestamp {
         LATEST | EARLIEST | EARLIEST_LOCAL => {
-            let has_left_group =
-                matches!(target.replica(), Replica::Open(replica) if !replica.participates());
-            // A damaged replica has left its group. If it is the only one, `leader_of` returns this node nevertheless.
-            // Its undamaged records can still be read, but a linearizable read would fail without a leader.
-            let consistency = match has_left_group && broker.leader_of(&ctx, &target).await.is_ok() {
-                true => Consistency::Committed,
-                false => Consistency::Linearizable,
-            };
-            let progress = broker.local_progress(&ctx, &target, consistency).await?;
+            let progress = broker.local_progress(&ctx, &target, Consistency::Linearizable).await?;
             let is_end = timestamp == LATEST;
             let offset = if is_end { progress.high_watermark } else { progress.log_start_offset };
             let offset = int64(offset.get());

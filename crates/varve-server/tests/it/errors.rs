@@ -413,6 +413,7 @@ async fn data_loss_names_file_and_position_and_affects_no_other_partition() {
     assert_eq!(node.log.consume(good).await.unwrap().into_inner().records.len(), 1);
     let last = node.log.consume(consume_from(9)).await.unwrap().into_inner();
     assert_eq!(last.records[0].value.as_ref().unwrap().len(), large.len(), "undamaged records are served");
+    assert_eq!(node.produce("more").await, 10, "the only replica continues");
 }
 
 /// The outcome of [`fill`].

@@ -265,10 +265,9 @@ async fn unopened_partition_does_not_affect_others() {
     refused(within(node.log.produce(values(&["c"]))).await, Reason::DataLoss);
     let request = v1::DescribeTopicRequest { name: TOPIC.to_owned(), create_missing: false };
     node.cluster.describe_topic(request).await.unwrap();
-    // It has no leader, which a linearizable read needs.
     let consistency = v1::ReadConsistency::Linearizable.into();
     let request = v1::GetTailRequest { topic: TOPIC.to_owned(), consistency, ..Default::default() };
-    refused(node.log.get_tail(request).await, Reason::NoLeader);
+    refused(node.log.get_tail(request).await, Reason::DataLoss);
 }
 
 #[tokio::test]

@@ -1,4 +1,4 @@
-//! Repair of damaged replicas: a replica is removed from its group, its files are quarantined, and it is copied again.
+//! Repair of damaged replicas: a replica stops, its files are quarantined, and it is copied again.
 
 use std::io::ErrorKind;
 use std::path::PathBuf;
@@ -7,7 +7,6 @@ use varve_api::status::from_status;
 
 use tokio::time::timeout;
 use varve_api::v1;
-use varve_broker::limits::METADATA_QUARANTINES_MAX;
 use varve_env::disk::{Disk, FaultyDisk, OpKind};
 use varve_server::{ClusterError, Node, StartError};
 use varve_types::{Batch, Compression, Reason};
@@ -45,7 +44,7 @@ fn filled(byte: u8, record_bytes: usize) -> Batch {
     batch(&[value.as_slice(); RECORDS as usize], Compression::None)
 }
 
-/// Damages a byte in the middle of a sealed segment. The second call repairs it.
+/// Damages a byte in the middle of a sealed segment.
 fn damage(disk: &FaultyDisk) {
     damage_segment(disk, 2);
 }
@@ -77,26 +76,27 @@ fn quarantined(disk: &FaultyDisk) -> bool {
     disk.files().iter().any(|path| path.to_string_lossy().contains("0000000001.quarantined-"))
 }
 
-/// Reads a node's own replica until a read fails because of the damage. Returns its offset.
-async fn read_up_to_damage(cluster: &TestCluster, number: usize) -> u64 {
+/// Reads a node's own replica, which thereby finds its damage.
+async fn read_up_to_damage(cluster: &TestCluster, number: usize) {
     let mut log = cluster.member(number).log.clone();
-    let mut offset = 0;
-    within(async {
-        loop {
-            match log.consume(unforwarded(consume_from(offset))).await {
-                Ok(piece) => {
-                    assert!(!piece.get_ref().records.is_empty(), "no records and no error at {offset}");
-                    offset = piece.get_ref().next_offset;
-                }
-                Err(status) => {
-                    let error = from_status(&status);
-                    assert_eq!(error.reason, Reason::DataLoss, "{error}");
-                    return offset;
-                }
-            }
-        }
+    let piece = until(async || {
+        let piece = log.consume(unforwarded(consume_from(0))).await;
+        (piece.is_ok(), piece)
     })
-    .await
+    .await;
+    let end = piece.unwrap().into_inner().next_offset;
+    assert!((1..BATCHES * RECORDS).contains(&end), "the records before the damage are returned: {end}");
+}
+
+/// Waits until this many replicas have stopped because they are damaged, and are not being replaced.
+async fn until_stopped(cluster: &TestCluster, asked: usize, count: u32) {
+    let health = until(async || {
+        let health = cluster.health(asked).await;
+        (health.unopened_replicas == count, health)
+    })
+    .await;
+    assert!(!health.healthy && health.damaged_replicas == 0, "{health:?}");
+    assert!(health.problems.iter().any(|problem| problem.contains("the log is damaged")), "{health:?}");
 }
 
 /// Checks that there is no leader: two of three replicas are running, and the damaged one does not vote.
@@ -130,17 +130,9 @@ async fn check_repair_after_crash(mut cluster: TestCluster, damaged: usize) {
     cluster.kill(damaged);
     damage(&cluster.disks[&damaged]);
     cluster.join(damaged).await;
-    let health = until(async || {
-        let health = cluster.health(sound).await;
-        (health.damaged_replicas == 1, health)
-    })
-    .await;
-    assert!(!health.healthy);
-    assert!(health.problems.iter().any(|problem| problem.contains("damaged replica")), "{health:?}");
+    until_stopped(&cluster, sound, 1).await;
     assert_no_leader(&cluster, sound).await;
-    // The undamaged records can still be read.
     let mut log = cluster.member(damaged).log.clone();
-    read_up_to_damage(&cluster, damaged).await;
     let status = within(log.produce(unforwarded(values(&["x"]))))
         .await
         .expect_err("a damaged replica accepts no records");
@@ -175,7 +167,7 @@ async fn check_repair_after_read(mut cluster: TestCluster, damaged: usize, leads
     if leads {
         cluster.transfer(TOPIC, 0, damaged).await;
     }
-    assert!(read_up_to_damage(&cluster, damaged).await > 0);
+    read_up_to_damage(&cluster, damaged).await;
     until(async || (quarantined(&cluster.disks[&damaged]), cluster.health(damaged).await)).await;
     cluster.until_healthy().await;
     let next = cluster.produce(damaged, "afterwards").await;
@@ -230,104 +222,56 @@ async fn read_that_finds_damage_continues_on_another_replica() {
     until(async || (quarantined(&cluster.disks[&follower]), cluster.health(follower).await)).await;
 }
 
-/// Opening the replica does not find the damage again, but it is recorded in the metadata.
+/// It may have records that the running replica lacks. Apart from the damage, its log is complete.
 #[tokio::test(flavor = "multi_thread")]
-async fn reported_damage_survives_a_restart() {
-    let (mut cluster, leader) = start_with_records().await;
-    let (damaged, other) = followers(leader);
-    cluster.kill(other);
-    cluster.kill(damaged);
-    damage(&cluster.disks[&damaged]);
-    cluster.join(damaged).await;
-    until(async || {
-        let health = cluster.health(leader).await;
-        (health.damaged_replicas == 1, health)
+async fn damaged_replica_that_its_group_needs_is_kept_and_votes_after_a_restart() {
+    let (mut cluster, sound) = start_with_records().await;
+    let (damaged, other) = followers(sound);
+    restart_with_damage(&mut cluster, damaged).await;
+    // The read needs no leader after this one.
+    let mut log = cluster.member(damaged).log.clone();
+    let _end = until(async || {
+        let end = log.consume(unforwarded(consume_from(BATCHES * RECORDS - 1))).await;
+        (end.is_ok(), end)
     })
     .await;
+    cluster.stop(other).await;
+    read_up_to_damage(&cluster, damaged).await;
+    until_stopped(&cluster, sound, 1).await;
+    assert_no_leader(&cluster, sound).await;
     cluster.stop(damaged).await;
-    damage(&cluster.disks[&damaged]);
     cluster.join(damaged).await;
-    assert_no_leader(&cluster, leader).await;
-    cluster.join(other).await;
-    until(async || (quarantined(&cluster.disks[&damaged]), cluster.health(damaged).await)).await;
-    cluster.until_healthy().await;
-    assert_replicas_are_identical(&cluster, BATCHES * RECORDS).await;
-}
-
-/// Apart from the damage, its log is complete.
-#[tokio::test(flavor = "multi_thread")]
-async fn damaged_replica_votes_while_its_group_needs_it() {
-    let (mut cluster, leader) = start_with_records().await;
-    let (damaged, other) = followers(leader);
-    restart_with_damage(&mut cluster, damaged).await;
-    cluster.stop(other).await;
-    assert!(read_up_to_damage(&cluster, damaged).await > 0);
-    until(async || {
-        let health = cluster.health(leader).await;
-        (health.problems.iter().any(|problem| problem.contains("damaged replica")), health)
-    })
-    .await;
-    // The next leader needs its vote.
-    cluster.kill(leader);
-    cluster.join(leader).await;
-    cluster.produce(leader, "meanwhile").await;
-    cluster.join(other).await;
-    until(async || (quarantined(&cluster.disks[&damaged]), cluster.health(damaged).await)).await;
-    cluster.until_healthy().await;
-    assert_replicas_are_identical(&cluster, BATCHES * RECORDS + 1).await;
-}
-
-/// The group needs its vote, but the other replica can read all entries.
-#[tokio::test(flavor = "multi_thread")]
-async fn damaged_leader_that_its_group_needs_lets_a_sound_replica_lead() {
-    let (mut cluster, damaged) = start_with_records().await;
-    let (sound, other) = followers(damaged);
-    restart_with_damage(&mut cluster, damaged).await;
-    cluster.transfer(TOPIC, 0, damaged).await;
-    cluster.stop(other).await;
-    assert!(read_up_to_damage(&cluster, damaged).await > 0);
-    until(async || {
-        let leader = cluster.leader().await;
-        (leader == sound, leader)
-    })
-    .await;
-    cluster.produce(sound, "meanwhile").await;
+    assert_eq!(cluster.produce(sound, "meanwhile").await, BATCHES * RECORDS);
     assert!(!quarantined(&cluster.disks[&damaged]));
 }
 
-/// There are two sound copies of each record. The leader finds its own damage only when it copies its log to replace
-/// the other damaged replica.
+/// The leader finds its own damage only when it copies its log to replace the other damaged replica.
 #[tokio::test(flavor = "multi_thread")]
-async fn damage_of_two_replicas_in_different_places_is_repaired() {
+async fn third_replica_continues_on_request_if_the_leader_finds_damage_during_a_repair() {
     let (mut cluster, leader) = start_with_records().await;
-    let (follower, _) = followers(leader);
+    let (follower, sound) = followers(leader);
     restart_with_damage(&mut cluster, leader).await;
     cluster.transfer(TOPIC, 0, leader).await;
     cluster.kill(follower);
     damage_segment(&cluster.disks[&follower], 4);
     cluster.join(follower).await;
-    for damaged in [follower, leader] {
-        until(async || (quarantined(&cluster.disks[&damaged]), cluster.health(damaged).await)).await;
-    }
+    recover(&cluster, sound).await;
+    until(async || (quarantined(&cluster.disks[&follower]), cluster.health(follower).await)).await;
     cluster.until_healthy().await;
     assert_replicas_are_identical(&cluster, BATCHES * RECORDS).await;
     assert_eq!(cluster.produce(follower, "afterwards").await, BATCHES * RECORDS);
 }
 
-/// Damages two of three replicas, and waits until the cluster knows it.
+/// Damages two of three replicas in different places, and waits until they have stopped.
 async fn damage_two(cluster: &mut TestCluster, replicas: (usize, usize)) {
     let (first, second) = replicas;
     cluster.kill(first);
     cluster.kill(second);
-    for damaged in [first, second] {
-        damage(&cluster.disks[&damaged]);
+    for (damaged, segment) in [(first, 2), (second, 4)] {
+        damage_segment(&cluster.disks[&damaged], segment);
         cluster.join(damaged).await;
     }
-    until(async || {
-        let health = cluster.health(first).await;
-        (health.damaged_replicas == 2, health)
-    })
-    .await;
+    until_stopped(cluster, first, 2).await;
 }
 
 /// The request to continue with the replica of a node alone.
@@ -391,18 +335,6 @@ async fn partition_without_an_intact_replica_starts_again_on_request() {
     assert!(cluster.disks.values().all(quarantined), "their undamaged records are kept");
 }
 
-/// The controller begins to replace the first damaged replica before it knows of the second one.
-#[tokio::test(flavor = "multi_thread")]
-async fn one_of_three_replicas_continues_although_another_server_waits_for_a_copy() {
-    let (mut cluster, sound) = start_with_records().await;
-    cluster.join(4).await;
-    cluster.until_healthy().await;
-    damage_two(&mut cluster, followers(sound)).await;
-    recover(&cluster, sound).await;
-    cluster.until_healthy().await;
-    assert_eq!(cluster.produce(4, "afterwards").await, BATCHES * RECORDS);
-}
-
 /// The leader does not know yet that it has lost the other replica.
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_that_has_just_lost_its_majority_continues_alone() {
@@ -463,11 +395,8 @@ async fn damaged_replica_of_two_is_replaced_after_a_read() {
     let (mut cluster, _) = start_with_records().await;
     let damaged = keep_two_replicas(&cluster).await;
     restart_with_damage(&mut cluster, damaged).await;
-    assert!(read_up_to_damage(&cluster, damaged).await > 0);
+    read_up_to_damage(&cluster, damaged).await;
     check_repair_of_two(&cluster, damaged).await;
-    // A replica that continues alone skips many terms.
-    let term = cluster.describe(TOPIC).await.partitions.remove(0).term;
-    assert!(term.is_some_and(|term| term < 1000), "the leader has removed the other replica: {term:?}");
 }
 
 /// The replica must not vote before it has the records again.
@@ -621,19 +550,4 @@ async fn only_copy_of_the_metadata_is_never_quarantined() {
         assert!(error.to_string().contains("restore the directory"), "{error}");
         assert!(!metadata_is_quarantined(&cluster.disks[&1]));
     }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn start_fails_if_metadata_is_damaged_repeatedly() {
-    let mut cluster = TestCluster::start(3).await;
-    for _ in 0..METADATA_QUARANTINES_MAX {
-        cluster.kill(3);
-        MetadataFault::Damaged.inject(&cluster.disks[&3]);
-        cluster.join(3).await;
-        cluster.until_healthy().await;
-    }
-    cluster.kill(3);
-    MetadataFault::Damaged.inject(&cluster.disks[&3]);
-    let error = cluster.try_join(3).await.expect_err("the limit is reached");
-    assert!(matches!(error, StartError::Cluster(ClusterError::MetadataDamagedAgain { .. })), "{error}");
 }

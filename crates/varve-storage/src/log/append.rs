@@ -63,9 +63,6 @@ impl LogState {
         if let Some(reason) = &self.stopped {
             return Err(AppendError::Stopped(reason.clone()));
         }
-        if let Some(damage) = self.damage.as_ref().filter(|_| self.end_damaged) {
-            return Err(AppendError::Damaged(damage.clone()));
-        }
         if self.truncating {
             return Err(AppendError::Truncating);
         }

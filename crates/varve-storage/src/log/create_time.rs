@@ -44,8 +44,7 @@ impl Search {
     /// Whether a record at or after `offset`, with a create time of at most `time`, can be a better result than `best`.
     fn can_improve(&self, time: Timestamp, offset: Offset) -> bool {
         match (self.wanted, self.best) {
-            // This search is in the order of offsets, so the first record found is the result. The offsets of a later
-            // segment may be unknown, because its header is damaged.
+            // This search is in the order of offsets, so the first record found is the result.
             (Wanted::AtOrAfter(wanted), best) => best.is_none() && time >= wanted,
             (Wanted::Latest, None) => true,
             (Wanted::Latest, Some(best)) => {

@@ -146,7 +146,10 @@ impl LogInner {
 
     /// Records damage that was found after the log was opened, and calls the hook.
     pub(crate) fn report_damage(&self, damage: &Damage) {
-        self.lock().note_damage(damage);
+        self.lock().damage.get_or_insert_with(|| {
+            tracing::error!(%damage, "damage found");
+            damage.clone()
+        });
         if let Some(hook) = self.shared.on_damage.get() {
             hook();
         }
@@ -173,8 +176,7 @@ impl LogInner {
     pub(crate) fn tick(self: &Arc<Self>) {
         let op = {
             let mut state = self.lock();
-            // Nothing may be written after a damaged end, not even a marker.
-            if state.stopped.is_some() || state.end_damaged {
+            if state.stopped.is_some() {
                 return;
             }
             if state.waits_for_space {
@@ -329,6 +331,15 @@ impl PartitionLog {
     /// If the entry is damaged or cannot be read.
     pub fn log_id_at(&self, index: Index) -> Result<Option<LogId>, ReadError> {
         self.0.log_id_at(index)
+    }
+
+    /// The entry at `index` without its body, if it is a durable batch. The body is not read, and may be damaged. May
+    /// block on the disk.
+    ///
+    /// # Errors
+    /// If the header of the entry is damaged or cannot be read.
+    pub fn batch_header(&self, index: Index) -> Result<Option<Entry>, ReadError> {
+        self.0.batch_header(index)
     }
 
     /// Reads entries from `from` (inclusive) to `until` (exclusive), up to `max_bytes` of bodies but at least one. May
@@ -541,41 +552,18 @@ impl PartitionLog {
         snapshot.map_err(|error| error.into_open_error(path))
     }
 
-    /// The first damage that was found, at the start or by a read; `None` if there is none. Appends are only rejected
-    /// if it affects the end of the log.
+    /// The first damage that was found since the log was opened. The other entries can still be read, and new ones can
+    /// be appended.
     #[must_use]
     pub fn damage(&self) -> Option<Damage> {
         self.0.lock().damage.clone()
     }
 
-    /// Marks the log as damaged, for an owner that remembers damage from an earlier run: opening the log does not
-    /// always find it again.
-    pub fn mark_damaged(&self) {
-        let mut state = self.0.lock();
-        let damage = Damage {
-            file: self.0.dir.clone(),
-            position: 0,
-            first_index: state.first_index(),
-            last_index: None,
-            reason: "it was reported as damaged before",
-        };
-        state.note_damage(&damage);
-    }
-
-    /// Marks the end of the log as damaged, if the caller knows of durable entries that the log does not contain.
-    /// Appends are then rejected, and so are reads after the last entry.
-    pub fn mark_end_lost(&self, reason: &'static str) {
-        let mut state = self.0.lock();
-        let damage = Damage {
-            file: self.0.dir.clone(),
-            position: 0,
-            first_index: state.next_index(),
-            last_index: None,
-            reason,
-        };
-        state.note_damage(&damage);
-        state.end_damaged = true;
-        state.end_lost = true;
+    /// Records damage that only the owner can detect.
+    pub fn report_damage(&self, reason: &'static str) {
+        let file = self.0.dir.clone();
+        let first_index = self.first_index();
+        self.0.report_damage(&Damage { file, position: 0, first_index, last_index: None, reason });
     }
 
     /// Whether the disk is full. Batches are then rejected, while reads continue. Entries that free space, such as

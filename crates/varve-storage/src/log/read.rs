@@ -106,23 +106,14 @@ impl LogInner {
         until: Offset,
         max_bytes: usize,
     ) -> Result<BoundedRead, ReadError> {
-        // `place_of_offset` does not find a segment with a damaged header, and selects the one before it. If that does
-        // not contain `from`, the next segment is read. This is the index of its first entry.
-        let mut next_segment: Option<Index> = None;
-        let mut tries = 0;
-        while tries < TRIES_MAX {
+        for _ in 0..TRIES_MAX {
             let query = {
                 let state = self.lock();
                 if from < state.log_start {
                     return Err(ReadError::Trimmed { log_start: state.log_start });
                 }
-                if from >= until {
+                if from >= until || from >= state.end_state.next_offset {
                     return Ok(BoundedRead::EMPTY);
-                }
-                if from >= state.end_state.next_offset {
-                    return state
-                        .damage_after_end()
-                        .map_or(Ok(BoundedRead::EMPTY), |damage| Err(damage.into()));
                 }
                 if let Some(batches) = state.read_cached(from, until, max_bytes) {
                     return Ok(BoundedRead::of(batches, max_bytes));
@@ -130,23 +121,15 @@ impl LogInner {
                 if let Some(reason) = state.failed().filter(|_| !state.is_durable(from)) {
                     return Err(ReadError::Stopped(reason));
                 }
-                let place = match next_segment {
-                    Some(first_index) => state.segments.place_of_index(first_index),
-                    None => Some(state.segments.place_of_offset(from)),
-                };
-                let Some(place) = place else { return Ok(BoundedRead::EMPTY) };
+                let place = state.segments.place_of_offset(from);
                 let index = state.durable_below;
                 let limits = ReadLimits { index, offset: until, max_bytes, at_least_one: false };
                 state.query(place, Target::Offset(from), limits)
             };
-            let next_index = query.slot.next_index;
             let mut frames = Vec::new();
             let is_batch = |frame: &FrameHeader| frame.kind == FrameKind::Entry(EntryKind::Batch);
             match self.read_segment(&query, &is_batch, &mut frames) {
-                Ok(SegmentRead::Dropped) => tries += 1,
-                Ok(SegmentRead::EndOfSegment) if frames.is_empty() && next_index < query.limits.index => {
-                    next_segment = Some(next_index);
-                }
+                Ok(SegmentRead::Dropped) => {}
                 Ok(SegmentRead::TooLarge(frame)) => {
                     let bytes = frame.body_len as usize;
                     return Ok(BoundedRead::TooLarge { bytes, append_time: frame.append_time });
@@ -220,6 +203,22 @@ impl LogInner {
             Ok(entries) => Ok(entries.first().map(|entry| entry.log_id)),
             Err(ReadError::Purged { .. }) => Ok(None),
             Err(error) => Err(error),
+        }
+    }
+
+    pub(crate) fn batch_header(self: &Arc<Self>, index: Index) -> Result<Option<Entry>, ReadError> {
+        let query = {
+            let state = self.lock();
+            let Some(place) = state.segments.place_of_index(index) else { return Ok(None) };
+            let end = index.next().min(state.durable_below);
+            // Every batch is too large, so that only its header is read.
+            let limits = ReadLimits { index: end, offset: Offset::MAX, max_bytes: 0, at_least_one: false };
+            state.query(place, Target::Index(index), limits)
+        };
+        let is_batch = |frame: &FrameHeader| frame.kind == FrameKind::Entry(EntryKind::Batch);
+        match self.read_segment(&query, &is_batch, &mut Vec::new())? {
+            SegmentRead::TooLarge(frame) => Ok(to_entry(&frame, &Bytes::new())),
+            SegmentRead::EndOfSegment | SegmentRead::LimitReached | SegmentRead::Dropped => Ok(None),
         }
     }
 
@@ -331,8 +330,7 @@ impl LogState {
     fn end_of_entries(&self, next: Index, until: Index) -> Result<Option<Index>, ReadError> {
         let end = self.next_index().min(until);
         if next >= end {
-            let lost = self.damage_after_end().filter(|_| next < until);
-            return lost.map_or(Ok(None), |damage| Err(damage.into()));
+            return Ok(None);
         }
         if next < self.first_index() {
             return Err(ReadError::Purged { first_index: self.first_index() });
@@ -362,7 +360,7 @@ impl LogState {
             return None;
         }
         if from >= until || from >= self.end_state.next_offset {
-            return (!self.end_lost).then(Vec::new);
+            return Some(Vec::new());
         }
         let limit = if self.failed().is_some() { self.durable_below } else { Index::new(u64::MAX) };
         let cached = self.cache.entries_from_offset(from)?;

@@ -37,7 +37,7 @@ pub(crate) fn create_first_segment(
     Ok(())
 }
 
-/// Opens the log in `dir`. Returns its state and the writer of its files.
+/// Opens the log in `dir`. Returns its state and the writer of its files. A damaged log does not open.
 pub(crate) fn recover(
     shared: &Shared,
     dir: &Path,
@@ -61,11 +61,14 @@ pub(crate) fn recover(
             recovered.note_unreadable(file);
         }
     }
+    if let Some(damage) = recovered.damage.as_ref().or(chain.damage.as_ref()) {
+        return Err(OpenError::Damaged(damage.clone()));
+    }
     Recovery { shared, dir, partition, config, next_segment_sequence, chain, recovered }.finish()
 }
 
-/// The state that [`recover`] would find at the end of the log in `dir`. Changes nothing. The log start offset is at
-/// least the first offset in the directory.
+/// The state at the end of the log in `dir`, as far as damage lets it be read. Changes nothing. The log start offset is
+/// at least the first offset in the directory.
 pub(crate) fn read_end_state(
     disk: &dyn Disk,
     dir: &Path,
@@ -85,8 +88,6 @@ struct RecoveredEnd {
     /// Position after the last valid frame.
     position: u64,
     damage: Option<Damage>,
-    /// Whether entries after the last one found were lost.
-    end_lost: bool,
     /// Whether valid frames that were never durable exist after the end.
     leftovers: bool,
     /// Whether everything is durable, because nothing was written since a clean shutdown.
@@ -139,14 +140,11 @@ impl RecoveredEnd {
             last_index: last_synced.map(|last| last.index),
             reason: "entries are missing that were synced before a clean shutdown",
         });
-        let end_lost =
-            missing_entries.is_some() || scanned.gaps.last().is_some_and(|gap| gap.last_index.is_none());
         Ok(Self {
             state,
             sparse_index,
             position: scanned.end,
             damage: checkpoint_damage.or(gap_damage).or(missing_entries),
-            end_lost,
             leftovers: scanned.leftovers,
             clean: synced_end == scanned.end && !scanned.leftovers,
             unconfirmed_from,
@@ -164,8 +162,6 @@ impl RecoveredEnd {
             last_index: None,
             reason: UNREADABLE,
         });
-        // Only a clean shutdown shows that there were no more entries.
-        self.end_lost |= !self.clean;
     }
 
     /// The end of a log whose last segment is unreadable: the state before that segment, as far as it is known.
@@ -182,7 +178,6 @@ impl RecoveredEnd {
             sparse_index: SparseIndex::default(),
             position: len_bytes,
             damage: Some(damage),
-            end_lost: true,
             leftovers: false,
             clean: false,
             unconfirmed_from: len_bytes,
@@ -220,38 +215,31 @@ struct Recovery<'a> {
 
 impl Recovery<'_> {
     fn finish(&mut self) -> Result<(LogState, LogWriter), OpenError> {
-        let end_damaged = self.recovered.damage.is_some() || self.chain.newest_missing;
-        let damage = self.recovered.damage.clone().or(self.chain.damage.clone());
         let mut segments = SegmentList::new(self.chain.segments());
         // The last segment may be deleted below, if it has no entries. `delete_segment` would not reuse its file while
         // `kept` refers to the segment.
         self.chain.kept.clear();
         segments.last_mut().end = self.recovered.position;
-        if !end_damaged && !self.recovered.clean {
+        if !self.recovered.clean {
             self.recovered.make_durable(&*self.shared.disk, &segments.last().segment.path)?;
             self.shared.disk.sync_dir(self.dir).map_err(|e| FileError::new("sync", self.dir, e))?;
         }
-        let mut log = self.state(segments, damage, end_damaged);
-        let writer = if self.recovered.leftovers && !end_damaged {
+        let mut log = self.state(segments);
+        let writer = if self.recovered.leftovers {
             self.continue_in_new_segment(&mut log)?
         } else {
             let last = Arc::clone(&log.segments.last().segment);
             LogWriter::new(last, self.recovered.position, self.recovered.len_bytes)
         };
-        if log.damage.is_none() {
-            for segment in self.chain.superseded.drain(..) {
-                delete_segment(self.shared, &segment)?;
-            }
+        for segment in self.chain.superseded.drain(..) {
+            delete_segment(self.shared, &segment)?;
         }
         Ok((log, writer))
     }
 
-    fn state(&self, segments: SegmentList, damage: Option<Damage>, end_damaged: bool) -> LogState {
+    fn state(&self, segments: SegmentList) -> LogState {
         let end_state = self.recovered.state.clone();
         let last_header = segments.last().segment.header;
-        if let Some(damage) = &damage {
-            tracing::error!(partition = %self.partition, %damage, "damage found");
-        }
         LogState {
             sparse_index: self.recovered.sparse_index.clone(),
             durable_below: end_state.next_index().max(segments.last().segment.first_index),
@@ -266,9 +254,7 @@ impl Recovery<'_> {
             truncating: false,
             waits_for_space: false,
             stopped: None,
-            damage,
-            end_damaged,
-            end_lost: self.recovered.end_lost || self.chain.newest_missing,
+            damage: None,
             has_appended: false,
             idle: self.recovered.clean,
             segments,
@@ -291,7 +277,7 @@ impl Recovery<'_> {
             (Some(PreviousSegment { sequence, end, max_create_time }), false)
         } else {
             // The last segment has no entries. The new one replaces it.
-            let header = last.segment.header.expect("a log with a damaged end is not continued");
+            let header = last.segment.header.expect("a damaged log is not continued");
             let replaced = log.segments.take_from(next_index).into_iter().map(|slot| slot.segment);
             self.chain.superseded.extend(replaced);
             (PreviousSegment::of(&header), header.reset)

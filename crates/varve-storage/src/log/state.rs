@@ -96,11 +96,6 @@ pub(crate) struct LogState {
     pub(crate) stopped: Option<StopReason>,
     /// The first damage that was found.
     pub(crate) damage: Option<Damage>,
-    /// Whether the last segment is damaged, or entries after it are missing. Nothing can be appended then.
-    pub(crate) end_damaged: bool,
-    /// Whether durable entries after the last one in `end_state` are missing. Reads there report `damage`. Implies
-    /// `end_damaged`.
-    pub(crate) end_lost: bool,
     /// Whether entries were appended since the last tick.
     pub(crate) has_appended: bool,
     /// Whether [`Op::Idle`] was queued after the last append, and after the last segment was created.
@@ -204,19 +199,6 @@ impl LogState {
             first_kept += 1;
         }
         segments[first_kept].segment.base_offset().filter(|point| *point > self.log_start)
-    }
-
-    /// The damage to report for reads after the last known entry, if entries were lost there.
-    pub(crate) fn damage_after_end(&self) -> Option<Damage> {
-        self.damage.clone().filter(|_| self.end_lost)
-    }
-
-    /// Records damage. Only the first one is kept.
-    pub(crate) fn note_damage(&mut self, damage: &Damage) {
-        if self.damage.is_none() {
-            tracing::error!(%damage, "damage found");
-            self.damage = Some(damage.clone());
-        }
     }
 }
 

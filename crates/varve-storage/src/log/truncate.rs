@@ -73,8 +73,7 @@ impl LogState {
         if from < first || from > next || (last_kept.is_none() && !is_complete) {
             return Err(TruncateError::OutOfRange { last_kept, first, next });
         }
-        // A damaged end is replaced even if there are no entries to remove.
-        Ok((from < next || self.end_damaged).then_some(from))
+        Ok((from < next).then_some(from))
     }
 }
 
@@ -107,11 +106,6 @@ impl LogWriter {
         }
         state.end_state = end_state.clone();
         state.durable_below = next_index;
-        if header.reset || state.damage.as_ref().is_some_and(|damage| damage.first_index >= next_index) {
-            state.damage = None;
-        }
-        state.end_damaged = false;
-        state.end_lost = false;
         // Failed deletions are retried when the log becomes idle.
         state.idle = false;
         drop(state);
@@ -144,12 +138,7 @@ fn find_cut(log: &LogInner, from: Index) -> Result<Cut, TruncateError> {
         segments.last_mut().sparse_index = Some(Arc::new(state.sparse_index.clone()));
         segments
     };
-    let mut place = segments.place_of_index(from).unwrap_or(0);
-    let found = &segments.all()[place].segment;
-    if place > 0 && found.header.is_err() && found.first_index == from {
-        // This segment has a damaged header and is removed completely. The one before it determines the state.
-        place -= 1;
-    }
+    let place = segments.place_of_index(from).unwrap_or(0);
     let slot = &segments.all()[place];
     let header = slot.segment.header.map_err(|reason| damaged(slot, 0, slot.segment.first_index, reason))?;
     if from > header.first_index {

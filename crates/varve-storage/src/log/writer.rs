@@ -569,8 +569,8 @@ impl LogWriter {
         {
             let state = log.lock();
             // After a failure, the state in memory contains entries that may be missing on disk: the next start must
-            // recover as after a crash. Damaged files are left unchanged.
-            if self.closed || state.failed().is_some() || state.end_damaged {
+            // recover as after a crash.
+            if self.closed || state.failed().is_some() {
                 return Ok(());
             }
         }

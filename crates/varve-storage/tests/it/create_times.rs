@@ -163,37 +163,3 @@ fn damage_is_reported_if_it_may_contain_the_record() {
     assert!(is_damage(search(&world, last)));
     assert_eq!(search(&world, 99).unwrap(), record(297, 990, 1));
 }
-
-#[test]
-fn damage_after_the_wanted_record_is_not_reported() {
-    let world = World::new(6);
-    let (storage, log) = world.open_log();
-    filled(&world, &log);
-    world.close(storage, log);
-    // Without its header, the offsets of the second segment are unknown.
-    world.disk.flip(&world.files(".log")[1], 100, 1).unwrap();
-    let (_storage, log) = world.open_log();
-    assert_eq!(find(&log, 1001, 300), record(1, 1005, 1));
-    assert!(matches!(log.max_create_time(Offset::MAX), Err(ReadError::Damaged(_))));
-}
-
-#[test]
-fn damage_in_the_last_segment_hides_no_record() {
-    let mut world = World::new(5);
-    world.config.segment_bytes = 1 << 20;
-    let (storage, log) = world.open_log();
-    for index in 0..100 {
-        append(&world, &log, vec![created(1, index, if index == 50 { 5000 } else { index as i64 })]);
-    }
-    world.crash(CrashMode::SyncedOnly, Some(storage), Some(log));
-    let path = world.files(".log").remove(0);
-    let content = world.disk.contents(&path).unwrap();
-    let wanted = marker(50);
-    let position = content.windows(wanted.len()).position(|bytes| bytes == wanted).unwrap();
-    world.disk.flip(&path, position as u64, 1).unwrap();
-    let (_storage, log) = world.open_log();
-    assert_eq!(find(&log, 20, 300), record(46, 20, 1));
-    assert!(matches!(log.max_create_time(Offset::MAX), Err(ReadError::Damaged(_))));
-    let found = log.offset_at_create_time(Timestamp::new(2000), Offset::MAX);
-    assert!(matches!(found, Err(ReadError::Damaged(_))), "{found:?}");
-}

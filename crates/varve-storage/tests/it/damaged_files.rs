@@ -3,7 +3,7 @@
 use crate::harness::*;
 use std::path::{Path, PathBuf};
 use varve_env::disk::{CrashMode, Disk, OpKind, OpenMode};
-use varve_storage::{AppendError, Entry, OpenError, ReadError};
+use varve_storage::{Damage, Entry, OpenError, ReadError};
 use varve_types::{Index, Offset};
 
 #[test]
@@ -89,7 +89,10 @@ fn check_flipped(world: &World, entries: &[Entry], path: &Path, position: usize)
     };
     assert_eq!(storage.votes().get(PARTITION), Some(vote(3, 2)), "{what}");
     assert_eq!(storage.node_file().unwrap(), "me", "{what}");
-    let log = storage.open_partition(PARTITION, world.config.clone()).unwrap();
+    let log = match storage.open_partition(PARTITION, world.config.clone()) {
+        Ok(log) => log,
+        Err(error) => return assert!(matches!(error, OpenError::Damaged(_)), "{what}: {error}"),
+    };
     let mut found = false;
     for expected in entries {
         let index = expected.log_id.index;
@@ -176,7 +179,6 @@ fn missing_and_empty_files_are_detected() {
             for index in 0..100 {
                 append(&world, &log, vec![sized(index, 3, 1000)]);
             }
-            let segments = log.segments().len();
             world.crash(CrashMode::SyncedOnly, Some(storage), Some(log));
             let victims = match victim(&world) {
                 path if path.as_os_str().is_empty() => world.files(".log"),
@@ -189,20 +191,30 @@ fn missing_and_empty_files_are_detected() {
                 }
             }
             let logs = world.files(".log").len();
-            match world.try_open() {
-                Err(error) => assert!(matches!(error, OpenError::DamagedFile { .. }), "{what}: {error}"),
-                Ok(storage) => match storage.open_partition(PARTITION, world.config.clone()) {
-                    Err(error) => assert!(matches!(error, OpenError::DamagedFile { .. }), "{what}: {error}"),
-                    Ok(log) => {
-                        let damage = log.damage();
-                        assert!(damage.is_some(), "{what}, empty: {empty}");
-                        assert!(log.segments().len() >= segments - 1);
-                    }
-                },
-            }
+            let opened =
+                world.try_open().and_then(|storage| storage.open_partition(PARTITION, world.config.clone()));
+            let error = opened.expect_err(what);
+            assert!(
+                matches!(error, OpenError::Damaged(_) | OpenError::DamagedFile { .. }),
+                "{what}: {error}"
+            );
             world.run();
             assert_eq!(world.files(".log").len(), logs, "{what}: nothing was deleted");
         }
+    }
+}
+
+/// The damage that prevents the log from opening. Checks that no segment is changed.
+fn damage_at_start(world: &World) -> Damage {
+    let contents =
+        || -> Vec<_> { world.files(".log").iter().map(|path| world.disk.contents(path).unwrap()).collect() };
+    let before = contents();
+    let opened = world.open().open_partition(PARTITION, world.config.clone());
+    world.run();
+    assert!(contents() == before, "nothing is cut off");
+    match opened {
+        Err(OpenError::Damaged(damage)) => damage,
+        other => panic!("no damage was found: {other:?}"),
     }
 }
 
@@ -215,41 +227,32 @@ fn damage_is_located_and_other_entries_are_read() {
         append(&world, &log, vec![sized(index, 1, 5000)]);
     }
     let entries = all_entries(&log);
-    world.crash(CrashMode::SyncedOnly, Some(storage), Some(log));
+    world.close(storage, log);
     let path = world.files(".log").remove(0);
     // Entry 10. All frames have the same length.
     let frame = varve_frame_len(&entries[10]);
     let position = first_position(&world, &path) + 10 * frame;
     world.disk.flip(&path, position + 1000, 0x80).unwrap();
+    // After a clean shutdown, a start does not read it.
     let (storage, log) = world.open_log();
+    let header = log.batch_header(Index::new(10)).unwrap().unwrap();
+    assert_eq!((header.log_id, log.damage()), (id(1, 10), None));
+    // A read that starts before the damage returns the valid entries.
+    assert_eq!(log.read(Offset::new(8), Offset::MAX, 1 << 20).unwrap().len(), 2);
     let damage = log.damage().unwrap();
     assert_eq!((damage.file.as_path(), damage.position), (path.as_path(), position));
     assert_eq!((damage.first_index, damage.last_index), (Index::new(10), Some(Index::new(10))));
-    assert!(matches!(submit(&log, vec![entry(20, 1)]), Err(AppendError::Damaged(_))));
+    let error = log.read(Offset::new(10), Offset::MAX, 1).unwrap_err();
+    assert!(matches!(&error, ReadError::Damaged(found) if *found == damage), "{error}");
     for index in (0..20).filter(|index| *index != 10) {
         let read = log.read(Offset::new(index), Offset::new(index + 1), 1).unwrap();
         assert_eq!(read[0].batch.as_bytes(), &entries[index as usize].body);
     }
-    let error = log.read(Offset::new(10), Offset::MAX, 1).unwrap_err();
-    assert!(matches!(&error, ReadError::Damaged(found) if *found == damage), "{error}");
-    // A read that starts before the damage returns the valid entries.
-    assert_eq!(log.read(Offset::new(8), Offset::MAX, 1 << 20).unwrap().len(), 2);
-    // Nothing is truncated or written: another start finds the same.
-    let before = world.disk.contents(&path).unwrap();
-    storage.tick();
-    storage.tick();
-    world.run();
+    append(&world, &log, vec![entry(20, 1)]);
     world.close(storage, log);
-    assert!(world.disk.contents(&path).unwrap() == before);
-    let (storage, log) = world.open_log();
-    assert_eq!(log.damage().as_ref(), Some(&damage));
-    assert_eq!(log.read(Offset::new(19), Offset::MAX, 1).unwrap()[0].log_id, id(1, 19));
-    // A truncation before the damage repairs the log.
-    truncate(&world, &log, Some(9)).unwrap();
-    assert_eq!(log.damage(), None);
-    append(&world, &log, entries[10..].to_vec());
-    assert_eq!(all_entries(&log), entries);
-    world.close(storage, log);
+    // Without the checkpoint of the shutdown, a start reads the whole segment.
+    world.disk.remove_file(&world.files("tail")[0]).unwrap();
+    assert_eq!(damage_at_start(&world), damage);
 }
 
 #[test]
@@ -314,9 +317,9 @@ fn a_read_that_fails_twice_is_no_damage_if_the_next_one_succeeds() {
 }
 
 #[test]
-fn a_log_with_an_unreadable_segment_opens() {
+fn an_unreadable_segment_is_damage() {
     // Two segments with one record each.
-    for (lost, intact) in [(0, 1), (1, 0)] {
+    for lost in 0..2 {
         let world = World::new(11);
         let (storage, log) = world.open_log();
         append(&world, &log, vec![entry(0, 1)]);
@@ -325,18 +328,13 @@ fn a_log_with_an_unreadable_segment_opens() {
         world.close(storage, log);
         let path = world.files(".log").remove(lost);
         world.disk.make_unreadable(&path).unwrap();
-        let (storage, log) = world.open_log();
-        assert_eq!(log.damage().unwrap().file, path);
-        let error = log.read(Offset::new(lost as u64), Offset::MAX, 1).unwrap_err();
-        assert!(matches!(&error, ReadError::Damaged(damage) if damage.file == path), "{error}");
-        assert_eq!(log.read(Offset::new(intact), Offset::MAX, 1).unwrap()[0].log_id, id(1, intact));
-        world.close(storage, log);
+        assert_eq!(damage_at_start(&world).file, path);
     }
 }
 
 /// After a crash, a start reads the whole last segment.
 #[test]
-fn a_log_with_an_unreadable_sector_in_its_last_segment_opens() {
+fn an_unreadable_sector_in_the_last_segment_is_damage() {
     const SECTOR_BYTES: u64 = 4096;
     let mut world = World::new(11);
     world.config.segment_bytes = 1 << 20;
@@ -354,49 +352,10 @@ fn a_log_with_an_unreadable_sector_in_its_last_segment_opens() {
         let copy = world.copy();
         let sector = (first + unreadable * frame) / SECTOR_BYTES * SECTOR_BYTES;
         copy.disk.make_unreadable_at(&path, sector..sector + SECTOR_BYTES).unwrap();
-        // The entries with a part in this sector.
-        let lost = (sector - first) / frame..=(sector + SECTOR_BYTES - 1 - first) / frame;
-        let before = copy.disk.contents(&path).unwrap();
-        let (storage, log) = copy.open_log();
-        let damage = log.damage().unwrap();
-        assert_eq!((&damage.file, damage.first_index), (&path, Index::new(*lost.start())));
-        assert!(matches!(submit(&log, vec![entry(100, 1)]), Err(AppendError::Damaged(_))));
-        // Reads begin at an indexed entry, which can be before the sector.
-        for expected in &entries {
-            let index = expected.log_id.index;
-            match log.read(expected.base_offset, Offset::MAX, 1) {
-                Ok(read) => assert_eq!(read[0].batch.as_bytes(), &expected.body),
-                Err(ReadError::Damaged(_)) => assert!(lost.contains(&index.get()), "entry {index} is intact"),
-                Err(error) => panic!("{error}"),
-            }
-        }
-        copy.close(storage, log);
-        assert!(copy.disk.contents(&path).unwrap() == before, "nothing is cut off");
+        let damage = damage_at_start(&copy);
+        // The first entry with a part in this sector.
+        assert_eq!((&damage.file, damage.first_index), (&path, Index::new((sector - first) / frame)));
     }
-}
-
-/// After each damage, a start searches the rest of the segment for valid entries, and then continues at the next one.
-#[test]
-fn a_log_with_damage_before_unreadable_sectors_opens() {
-    const UNREADABLE_FROM: u64 = 2 << 20;
-    let mut world = World::new(11);
-    world.config.segment_bytes = 4 << 20;
-    let (storage, log) = world.open_log();
-    for index in 0..60 {
-        append(&world, &log, vec![sized(index, 1, 50_000)]);
-    }
-    let entries = all_entries(&log);
-    world.crash(CrashMode::SyncedOnly, Some(storage), Some(log));
-    let path = world.files(".log").remove(0);
-    let second = first_position(&world, &path) + varve_frame_len(&entries[0]);
-    world.disk.flip(&path, second + 1000, 1).unwrap();
-    world.disk.make_unreadable_at(&path, UNREADABLE_FROM..UNREADABLE_FROM + 9 * 4096).unwrap();
-    let (storage, log) = world.open_log();
-    assert_eq!(log.damage().unwrap().first_index, Index::new(1));
-    for index in [0, 2, 59] {
-        assert_eq!(log.read(Offset::new(index), Offset::MAX, 1).unwrap()[0].log_id, id(1, index));
-    }
-    world.close(storage, log);
 }
 
 /// On a failing hard disk, each read of such a sector takes seconds.
@@ -449,62 +408,15 @@ fn a_damaged_checkpoint_is_reported_when_it_is_read() {
 }
 
 #[test]
-fn entries_before_a_damaged_last_header_are_served() {
-    for headers in 1..=2 {
-        let mut world = World::new(16);
-        let (storage, log) = world.open_log();
-        append(&world, &log, (0..4).map(|index| sized(index, 2, 1000)).collect());
-        roll(&world, &log);
-        append(&world, &log, (4..9).map(|index| sized(index, 2, 1000)).collect());
-        // Truncated entries remain in the second segment's file and must not become valid again.
-        truncate(&world, &log, Some(6)).unwrap();
-        append(&world, &log, vec![sized(7, 1, 10)]);
-        let entries = all_entries(&log);
-        world.crash(CrashMode::SyncedOnly, Some(storage), Some(log));
-        let paths = world.files(".log");
-        assert_eq!(paths.len(), 3);
-        for path in paths.iter().rev().take(headers) {
-            world.disk.flip(path, 100, 1).unwrap();
-        }
-        let (storage, log) = world.open_log();
-        let damage = log.damage().unwrap();
-        assert_eq!((&damage.file, damage.first_index), (&paths[2], Index::new(7)));
-        let undamaged = if headers == 1 { 7 } else { 4 };
-        assert_eq!(log.next_offset(), entries[undamaged].base_offset);
-        assert_eq!(log.last_log_id().unwrap().index, Index::new(6));
-        let batches = log.read(Offset::new(0), Offset::MAX, 2_000_000).unwrap();
-        let found: Vec<_> = batches.iter().map(|stored| stored.batch.as_bytes().clone()).collect();
-        let first: Vec<_> = entries[..found.len()].iter().map(|entry| entry.body.clone()).collect();
-        assert_eq!(found, first);
-        for entry in &entries[..undamaged] {
-            let read = log.read(entry.base_offset, Offset::MAX, 1).unwrap();
-            assert_eq!(read[0].batch.as_bytes(), &entry.body);
-        }
-        let behind = log.read(entries[undamaged].base_offset, Offset::MAX, 1);
-        assert!(matches!(behind, Err(ReadError::Damaged(_))), "{behind:?}");
-        assert!(matches!(submit(&log, vec![entry(7, 1)]), Err(AppendError::Damaged(_))));
-        if headers == 1 {
-            // A truncation before the damage repairs the log.
-            truncate(&world, &log, Some(6)).unwrap();
-            append(&world, &log, vec![entries[7].clone()]);
-            assert_eq!(all_entries(&log), entries);
-        }
-        drop(storage);
-    }
-}
-
-#[test]
 fn a_segment_cut_after_a_clean_shutdown_is_damage() {
     let mut world = World::new(17);
     let entries = small_directory(&mut world, true);
     let path = world.files(".log").remove(1);
     let file = world.disk.open(&path, OpenMode::Write).unwrap();
     file.set_len(file.len_bytes().unwrap() - 300).unwrap();
-    let (storage, log) = world.open_log();
-    let damage = log.damage().expect("the checkpoint of the shutdown contains later entries");
+    // The checkpoint of the shutdown contains later entries.
+    let damage = damage_at_start(&world);
     assert_eq!((&damage.file, damage.last_index), (&path, Some(entries[9].log_id.index)));
-    assert!(matches!(submit(&log, vec![entry(10, 1)]), Err(AppendError::Damaged(_))));
-    drop((storage, log));
 }
 
 fn varve_frame_len(entry: &Entry) -> u64 {

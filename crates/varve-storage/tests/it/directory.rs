@@ -119,7 +119,7 @@ fn only_the_newest_quarantined_directories_are_kept() {
     append_and_vote(&world, &storage, &log);
     let asides: Vec<_> = (0..QUARANTINED_MAX + 3)
         .map(|_| {
-            let aside = storage.quarantine_partition(PARTITION).unwrap();
+            let aside = storage.quarantine_partition(PARTITION).unwrap().unwrap();
             let log = storage.create_partition(PARTITION, world.config.clone()).unwrap();
             storage.mark_caught_up(&log).unwrap();
             aside
@@ -139,7 +139,7 @@ fn a_quarantined_partition_keeps_its_files_and_can_be_recreated() {
     let mut asides = Vec::new();
     for _ in 0..2 {
         let before = world.files("").len();
-        let aside = storage.quarantine_partition(PARTITION).unwrap();
+        let aside = storage.quarantine_partition(PARTITION).unwrap().unwrap();
         assert!(world.disk.exists(&aside).unwrap() && !asides.contains(&aside));
         asides.push(aside);
         assert_eq!(world.files("").len(), before + 1, "no file is deleted, and a marker is created");
@@ -160,8 +160,7 @@ fn a_quarantined_partition_keeps_its_files_and_can_be_recreated() {
         asides.iter().all(|aside| world.disk.exists(aside).unwrap()),
         "a restart keeps quarantined directories"
     );
-    let unknown = storage.quarantine_partition(PartitionId::new(77));
-    assert!(matches!(unknown, Err(OpenError::NoSuchPartition { .. })));
+    assert_eq!(storage.quarantine_partition(PartitionId::new(77)).unwrap(), None);
 }
 
 #[test]

@@ -347,7 +347,7 @@ impl Run {
         let Some(path) = self.flipped(flip) else { return };
         let (_storage, log) = match self.try_open() {
             Ok(open) => open,
-            Err(OpenError::DamagedFile { .. } | OpenError::Newer { .. }) => return,
+            Err(OpenError::Damaged(_) | OpenError::DamagedFile { .. } | OpenError::Newer { .. }) => return,
             Err(error) => panic!("{error}"),
         };
         for (index, expected) in self.model.entries.iter().enumerate().skip(first) {

@@ -12,7 +12,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::{Arc, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 use varve_types::PartitionId;
 
 /// Elections that one node runs at a time. They mostly wait for the network and for syncs, which they share.
@@ -32,15 +32,13 @@ pub(crate) struct ElectionTimer {
     is_campaigning: bool,
     /// When the last election was started.
     last_start: RunTime,
-    /// No election starts before this time.
-    delayed_until: Option<Instant>,
     /// Whether openraft's own election timer runs.
     openraft_elects: bool,
 }
 
 impl ElectionTimer {
     pub(crate) fn new(openraft_elects: bool) -> Self {
-        Self { is_campaigning: false, last_start: RunTime::ZERO, delayed_until: None, openraft_elects }
+        Self { is_campaigning: false, last_start: RunTime::ZERO, openraft_elects }
     }
 }
 
@@ -60,7 +58,7 @@ impl RaftGroup {
     /// Starts an election if one is due. Returns the time until that must be checked again.
     pub(super) fn elect_if_due(self: &Arc<Self>) -> Option<Duration> {
         let mut timer = self.lock_election_timer();
-        let role = self.election_role(&timer);
+        let role = self.election_role();
         let openraft_elects = role == ElectionRole::LeftToOpenraft;
         if std::mem::replace(&mut timer.openraft_elects, openraft_elects) != openraft_elects {
             self.raft().runtime_config().elect(openraft_elects);
@@ -83,15 +81,8 @@ impl RaftGroup {
         None
     }
 
-    /// Starts no election for some time, so that another member can be elected first.
-    pub(crate) fn delay_elections(self: &Arc<Self>) {
-        self.lock_election_timer().delayed_until = Some(Instant::now() + self.timing.quorum_backoff());
-        self.elect_if_due();
-    }
-
-    fn election_role(&self, timer: &ElectionTimer) -> ElectionRole {
-        let is_delayed = timer.delayed_until.is_some_and(|end| Instant::now() < end);
-        if self.leader().is_some() || is_delayed || self.rejoin.is_rejoining() {
+    fn election_role(&self) -> ElectionRole {
+        if self.leader().is_some() || self.rejoin.is_rejoining() {
             return ElectionRole::Passive;
         }
         let this = self.node().get();
@@ -132,7 +123,7 @@ impl RaftGroup {
     /// Lets openraft send pre-votes, unless the election is no longer due. Returns whether it has.
     fn start_election(&self) -> bool {
         let mut timer = self.lock_election_timer();
-        if self.election_role(&timer) != ElectionRole::Voter || !self.time_to_election(&timer).is_zero() {
+        if self.election_role() != ElectionRole::Voter || !self.time_to_election(&timer).is_zero() {
             return false;
         }
         timer.last_start = self.peers().failure_detector().now();
@@ -178,7 +169,7 @@ async fn campaign(group: &Weak<RaftGroup>) -> Option<()> {
 mod tests {
     use super::*;
     use crate::raft::tests::{IdleGroup, until};
-    use tokio::time::{advance, sleep};
+    use tokio::time::{Instant, advance, sleep};
 
     /// The time passes at once, as it does for a process that is stopped.
     #[tokio::test(start_paused = true)]

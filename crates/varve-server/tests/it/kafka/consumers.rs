@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use tokio::net::TcpSocket;
-use varve_api::v1;
 use varve_kafka::{
     ApiKey, EpochEndOffset, ErrorCode, FetchPartition, FetchRequest, FetchTopic, FetchablePartitionResponse,
     ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic, MetadataRequest, MetadataRequestTopic,
@@ -233,7 +232,7 @@ async fn consumers_get_an_error_for_a_damaged_record_without_another_replica() {
     assert_eq!(read(&mut client, 1).await.error_code, ErrorCode::CORRUPT_MESSAGE);
 }
 
-/// After this code, clients ask for the leader again, and the damaged one hands over its leadership.
+/// After these codes, clients ask for the leader again. The damaged one stops, and another replica is elected.
 #[tokio::test(flavor = "multi_thread")]
 async fn consumers_read_a_damaged_record_from_the_next_leader() {
     let (mut cluster, damaged) = start_with_records().await;
@@ -248,7 +247,8 @@ async fn consumers_read_a_damaged_record_from_the_next_leader() {
         }
         offset += 1;
     };
-    assert_eq!(failed.error_code, ErrorCode::KAFKA_STORAGE_ERROR);
+    let codes = [ErrorCode::KAFKA_STORAGE_ERROR, ErrorCode::NOT_LEADER_OR_FOLLOWER];
+    assert!(codes.contains(&failed.error_code), "{failed:?}");
     until(async || {
         let mut client = KafkaClient::connect(cluster.member(cluster.leader().await).node.rpc_addr()).await;
         let answer = read(&mut client, offset).await;
@@ -257,28 +257,14 @@ async fn consumers_read_a_damaged_record_from_the_next_leader() {
     .await;
 }
 
-/// The only replica leaves its group, so that the partition has no leader.
 #[tokio::test]
-async fn offsets_of_a_damaged_partition_are_found() {
-    let (mut node, mut client, value) = start_with_damage().await;
+async fn the_only_replica_continues_after_a_read_has_found_damage() {
+    let (_node, mut client, value) = start_with_damage().await;
     // The read finds the damage.
     assert_eq!(values(&read(&mut client, 0).await), [value]);
-    let consistency = v1::ReadConsistency::Linearizable.into();
-    let request = v1::GetTailRequest { topic: TOPIC.to_owned(), consistency, ..Default::default() };
-    until(async || {
-        let tail = node.log.get_tail(request.clone()).await;
-        (tail.is_err(), tail)
-    })
-    .await
-    .unwrap_err();
-    assert_eq!(append(&mut client, &["more"]).await, Err(ErrorCode::KAFKA_STORAGE_ERROR));
-    assert_eq!(find_offset(&mut client, -1).await, (10, -1), "the end");
-    assert_eq!(find_offset(&mut client, -2).await, (0, -1), "the start");
-    assert_eq!(find_offset(&mut client, 1000).await, (0, 1000));
-    let end = find_epoch_end(&mut client, 4, 0, 0).await;
-    assert_eq!((end.error_code, end.end_offset), (ErrorCode::NONE, 10));
-    // A consumer that was further would look for the leader forever.
-    assert_eq!(read(&mut client, 11).await.error_code, ErrorCode::CORRUPT_MESSAGE);
+    append(&mut client, &["more"]).await.unwrap();
+    assert_eq!(find_offset(&mut client, -1).await, (11, -1), "the end");
+    assert_eq!(values(&read(&mut client, 10).await), ["more"]);
 }
 
 #[tokio::test]
