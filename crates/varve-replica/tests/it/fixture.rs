@@ -1,10 +1,12 @@
 //! The storage of one node, on an in-memory disk.
 
+use crate::cluster::until;
 use std::collections::BTreeSet;
+use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
-use varve_env::disk::{CrashMode, FaultyDisk};
+use varve_env::disk::{CrashMode, FaultyDisk, OpKind};
 use varve_env::{Blocking, Env, ManualClock, SeededEntropy, TaskSpawn};
 use varve_replica::{
     Acks, MemoryNetwork, OpenReplicaError, Partition, PartitionSettings, Peers, Produce, ProduceError,
@@ -71,6 +73,14 @@ impl Fixture {
     pub(crate) async fn join(&self, settings: PartitionSettings) -> Result<Partition, OpenReplicaError> {
         let (peers, group) = self.sole_member();
         within(Partition::join(&self.env, &self.storage, PARTITION, &peers, settings, &group)).await
+    }
+
+    /// Fails the next sync of the partition's log. First waits until the result of the election is saved: that happens
+    /// in the background, and its sync would fail instead.
+    pub(crate) async fn fail_next_sync(&self) {
+        until("the vote is saved", || self.storage.votes().get(PARTITION).filter(|vote| vote.committed))
+            .await;
+        self.disk.fail_nth(OpKind::Sync, 0, ErrorKind::Other);
     }
 
     /// The settings of a group without other members.

@@ -1,6 +1,4 @@
 use crate::fixture::{Fixture, append, numbered, produce, values, within};
-use std::io::ErrorKind;
-use varve_env::disk::OpKind;
 use varve_replica::{Produce, ProduceError};
 use varve_types::{Offset, ProducerEpoch, Sequence};
 
@@ -34,7 +32,7 @@ async fn a_retry_waits_for_the_original_in_flight() {
 async fn a_retry_of_a_lost_batch_is_not_acknowledged() {
     let fixture = Fixture::single_threaded();
     let partition = fixture.partition().await;
-    fixture.disk.fail_nth(OpKind::Sync, 0, ErrorKind::Other);
+    fixture.fail_next_sync().await;
     let send = || within(partition.produce(produce(numbered(7, 0, 0, &["a"]))));
     let (original, retry) = tokio::join!(send(), send());
     assert!(matches!(original, Err(ProduceError::Stopped(_))), "{original:?}");

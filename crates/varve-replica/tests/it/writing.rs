@@ -1,7 +1,5 @@
 use crate::fixture::{Fixture, append, batch, produce, values, within};
 use futures::future::join_all;
-use std::io::ErrorKind;
-use varve_env::disk::OpKind;
 use varve_replica::{Acks, Produce, ProduceError, ReadError};
 use varve_types::Offset;
 
@@ -58,7 +56,7 @@ async fn a_failed_sync_is_not_acknowledged_and_stops_the_partition() {
     let fixture = Fixture::new();
     let partition = fixture.partition().await;
     append(&partition, batch(&["kept"])).await.unwrap();
-    fixture.disk.fail_nth(OpKind::Sync, 0, ErrorKind::Other);
+    fixture.fail_next_sync().await;
     let lost = append(&partition, batch(&["lost"])).await.unwrap_err();
     assert!(matches!(lost, ProduceError::Stopped(_)), "{lost}");
     let later = append(&partition, batch(&["later"])).await.unwrap_err();
