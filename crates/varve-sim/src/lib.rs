@@ -4,13 +4,11 @@
 //! crash, and the latency of messages. A seed always gives the same run, so that a failure can be repeated.
 //! `docs/reliability.md` describes what is simulated, and how to run and repeat seeds.
 //!
-//! Start reading at [`cluster::run`], which simulates a cluster. [`one_node::run`] simulates a single
-//! partition.
+//! Start reading at [`cluster::run`], which simulates a cluster. [`check`] compares what its clients saw with the log.
 
 pub mod check;
 pub mod cluster;
 mod no_sync;
-pub mod one_node;
 
 pub(crate) use no_sync::NoSyncDisk;
 pub use no_sync::SyncMode;

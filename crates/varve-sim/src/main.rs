@@ -6,7 +6,6 @@ mod seeds;
 use clap::Parser;
 use std::process::ExitCode;
 use varve_sim::SyncMode;
-use varve_sim::one_node::{self, OneNodeReport};
 
 /// Simulates clusters by seed, and checks the guarantees of Varve.
 ///
@@ -44,9 +43,6 @@ pub(crate) struct Args {
     /// Fail a seed whose simulated time stops for this many real seconds.
     #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..))]
     stalled_after: u64,
-    /// Simulate only one partition on one node, with power cuts. Takes a fraction of a second per seed.
-    #[arg(long, conflicts_with_all = ["seed", "jobs"])]
-    one_node: bool,
 }
 
 fn main() -> ExitCode {
@@ -54,34 +50,7 @@ fn main() -> ExitCode {
     let sync = if args.no_sync { SyncMode::Ignored } else { SyncMode::Executed };
     let all_hold = match args.seed {
         Some(seed) => seeds::run(seed, sync, &args),
-        None if args.one_node => run_one_node(&args, sync),
         None => seeds::run_all(&args),
     };
     if all_hold { ExitCode::SUCCESS } else { ExitCode::FAILURE }
-}
-
-fn run_one_node(args: &Args, sync: SyncMode) -> bool {
-    let mut acknowledged = 0;
-    let mut failed = 0;
-    for seed in args.start..args.start.saturating_add(args.seeds) {
-        let report = one_node::run(seed, sync);
-        acknowledged += report.acknowledged;
-        if !report.is_ok() {
-            failed += 1;
-            print_one_node(&report);
-        }
-    }
-    println!("{} seeds, {acknowledged} acknowledged appends, {failed} failed", args.seeds);
-    failed == 0
-}
-
-/// Prints only the first violations, since later ones often follow from them.
-fn print_one_node(report: &OneNodeReport) {
-    if let Some(failure) = &report.failure {
-        println!("seed {}: {failure}", report.seed);
-    }
-    for violation in report.violations.iter().take(3) {
-        println!("seed {}: {violation}", report.seed);
-    }
-    println!("seed {}: {} violations", report.seed, report.violations.len());
 }

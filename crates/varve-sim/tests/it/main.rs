@@ -4,4 +4,3 @@
 
 mod check;
 mod cluster;
-mod one_node;
