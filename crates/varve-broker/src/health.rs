@@ -69,7 +69,7 @@ impl Checks {
             check("current", true),
             check("serving", true),
         ];
-        let problem = "it is starting: it waits for a cluster, the controller or disk space";
+        let problem = "it is starting: it waits for a cluster or the controller";
         checks[STARTED].problem = Some(problem.into());
         Self(checks)
     }

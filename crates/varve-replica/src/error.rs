@@ -48,12 +48,6 @@ pub enum OpenReplicaError {
         /// What this version cannot read.
         reason: String,
     },
-    /// The disk has no space to complete the installation of a snapshot.
-    #[error("the disk is full: partition {id} cannot install its snapshot until there is space")]
-    DiskFull {
-        /// The partition.
-        id: PartitionId,
-    },
     /// Consensus could not start.
     #[error("cannot start consensus: {0}")]
     Consensus(String),
@@ -84,16 +78,6 @@ impl OpenReplicaError {
             | Self::Replaced { .. }
             | Self::Storage(OpenError::Damaged(_) | OpenError::DamagedFile { .. }) => true,
             Self::Storage(OpenError::File(error)) => error.is_disk_failure(),
-            _ => false,
-        }
-    }
-
-    /// Whether the disk is full. Another attempt can succeed once there is space.
-    #[must_use]
-    pub fn is_disk_full(&self) -> bool {
-        match self {
-            Self::DiskFull { .. } => true,
-            Self::Storage(error) => error.is_disk_full(),
             _ => false,
         }
     }

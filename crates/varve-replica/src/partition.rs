@@ -291,7 +291,7 @@ impl Partition {
     /// contain no other records. Returns the new log start offset.
     ///
     /// # Errors
-    /// If this replica does not lead, the disk is full, or the outcome is unknown.
+    /// If this replica does not lead, or the outcome is unknown.
     pub async fn trim(&self, before: Offset) -> Result<Offset, ProduceError> {
         let group = self.group();
         if group.has_stopped() {
@@ -303,10 +303,6 @@ impl Partition {
         let before = before.min(high_watermark);
         if before <= log_start_offset {
             return Ok(log_start_offset);
-        }
-        // openraft blocks the whole group until an accepted entry is written.
-        if self.log().waits_for_space() {
-            return Err(ProduceError::DiskFull);
         }
         // Without a time, the entry gets that of the one before it. So a trim does not change the state that the
         // proposer checks batches against, and need not pass the proposer.

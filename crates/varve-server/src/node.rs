@@ -136,8 +136,6 @@ impl Node {
             tasks.spawn(announce(members.clone(), identity.clone()).boxed());
         }
 
-        // On a full disk, this task repeats the writes that have failed. The start waits for them when it opens the
-        // metadata.
         tasks.spawn(run_storage_ticks(storage.clone()));
         let addresses = AddressBook::new(known_peers);
         let PeerConnections { peers, peer_client, service } =

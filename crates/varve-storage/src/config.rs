@@ -26,10 +26,9 @@ pub struct StorageConfig {
     /// Maximum number of files that all writers together keep open, at least two for each writer. Further partitions
     /// are written too, but their files are opened for each write.
     pub write_files_max: usize,
-    /// Free disk space in bytes that is reserved for entries that free space or are necessary for an election: trims,
-    /// small commands, blank entries. At most 5 % of the disk is reserved. New batches are rejected when no other space
-    /// is left. Half of the reserve is available for entries that a leader has already accepted, so that a leader
-    /// rejects batches before its followers run out of space.
+    /// The disk counts as full when no more than this many bytes are free, or 5 % of the disk if that is less. Batches
+    /// that a leader has accepted may use half of this reserve, and commands three quarters. The rest is for votes,
+    /// trims and the controller. If a write finds no space, the storage stops ([`StopReason`](crate::StopReason)).
     pub reserve_bytes: u64,
 }
 

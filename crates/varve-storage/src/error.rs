@@ -9,11 +9,6 @@ use varve_types::{Index, Offset, PartitionId, Term};
 /// The kind of damage if a read fails with a [disk failure](FileError::is_disk_failure).
 pub(crate) const UNREADABLE: &str = "the disk cannot read the file";
 
-/// Whether an error means that the disk is full: the only write error that is retried.
-pub(crate) fn is_no_space(kind: io::ErrorKind) -> bool {
-    matches!(kind, io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
-}
-
 /// A file operation failed.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("cannot {action} {}: {source}", path.display())]
@@ -41,6 +36,11 @@ impl FileError {
     #[must_use]
     pub fn is_disk_failure(&self) -> bool {
         varve_env::disk::is_disk_failure(&self.source)
+    }
+
+    /// Whether the disk had no space for the operation.
+    pub(crate) fn is_no_space(&self) -> bool {
+        matches!(self.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
     }
 }
 
@@ -112,14 +112,6 @@ pub enum OpenError {
     File(#[from] FileError),
 }
 
-impl OpenError {
-    /// Whether the disk is full. Another attempt can succeed once there is space.
-    #[must_use]
-    pub fn is_disk_full(&self) -> bool {
-        matches!(self, Self::File(error) if is_no_space(error.kind()))
-    }
-}
-
 /// Why a log accepts no more writes until it is opened again.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
@@ -127,9 +119,19 @@ pub enum StopReason {
     /// A write or a sync failed, so the content of the disk is unknown.
     #[error("a write failed, and the content of the disk is unknown until the log is opened again: {0}")]
     Failed(Arc<str>),
+    /// A write failed because even the reserve of the disk is used up. No durable entry is lost.
+    #[error("the disk is full, including its reserve ({0}): free space on it, and start again")]
+    DiskFull(Arc<str>),
     /// The log was closed.
     #[error("it was closed")]
     Closed,
+}
+
+impl StopReason {
+    /// Whether a write or a sync has failed.
+    pub(crate) fn is_failure(&self) -> bool {
+        matches!(self, Self::Failed(_) | Self::DiskFull(_))
+    }
 }
 
 /// Entries were not appended, or not made durable. Also the error of saving a vote.
@@ -139,7 +141,7 @@ pub enum AppendError {
     /// The log has stopped. Earlier entries may be durable or not.
     #[error("storage has stopped: {0}")]
     Stopped(StopReason),
-    /// The disk is full. Retry after space was freed.
+    /// The entries would use too much of the reserve of the disk. Retry after space was freed.
     #[error("disk is full: free some space, and appends resume by themselves")]
     DiskFull,
     /// Too many votes are queued. Retry after some are saved.

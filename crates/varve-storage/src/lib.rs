@@ -33,6 +33,7 @@ mod segment;
 mod segment_file;
 mod segment_header;
 mod shared;
+mod space;
 mod sparse_index;
 mod storage;
 mod tail_cache;

@@ -8,7 +8,6 @@
 
 use crate::FileError;
 use crate::atomic_file::{remove_file, sync_parent, with_suffix};
-use crate::error::is_no_space;
 use crate::storage::parse_partition;
 use std::path::{Path, PathBuf};
 use varve_env::disk::{Disk, OpenMode};
@@ -51,8 +50,7 @@ pub(crate) fn is_quarantined(name: &str) -> bool {
         .is_some_and(|(id, number)| number.parse::<u32>().is_ok() && parse_partition(id).is_some())
 }
 
-/// Creates the marker, before the partition is removed. If the disk is full it is omitted, because removing partitions
-/// frees space.
+/// Creates the marker, before the partition is removed.
 pub(crate) fn create_marker(disk: &dyn Disk, dir: &Path) -> Result<(), FileError> {
     let path = marker_path(dir);
     if marker_exists(disk, dir)? {
@@ -60,14 +58,8 @@ pub(crate) fn create_marker(disk: &dyn Disk, dir: &Path) -> Result<(), FileError
         // crash in between, the incomplete partition would count as complete.
         return sync_parent(disk, &path);
     }
-    match disk.open(&path, OpenMode::CreateNew) {
-        Ok(_) => sync_parent(disk, &path),
-        Err(error) if is_no_space(error.kind()) => {
-            tracing::warn!(path = %path.display(), "the disk is full: cannot mark the partition as removed");
-            Ok(())
-        }
-        Err(error) => Err(FileError::new("create", &path, error)),
-    }
+    disk.open(&path, OpenMode::CreateNew).map_err(|e| FileError::new("create", &path, e))?;
+    sync_parent(disk, &path)
 }
 
 pub(crate) fn marker_exists(disk: &dyn Disk, dir: &Path) -> Result<bool, FileError> {

@@ -10,8 +10,8 @@ use crate::segment::SegmentName;
 use crate::shared::Shared;
 use crate::writer_queue::WriterQueue;
 use crate::{
-    AppendError, FileError, OpenError, PartitionConfig, PartitionLog, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN,
-    StopReason, StorageConfig, VoteStore, WRITERS_MAX, removal,
+    FileError, OpenError, PartitionConfig, PartitionLog, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, StopReason,
+    StorageConfig, VoteStore, WRITERS_MAX, removal,
 };
 use bytes::{Buf, Bytes};
 use futures::FutureExt;
@@ -41,7 +41,7 @@ const PRODUCERS_MAX: usize = 65_536;
 pub const QUARANTINED_MAX: usize = 3;
 
 /// An open data directory, locked as long as any clone exists. Cheap to clone. Dropping the last clone still writes all
-/// queued entries if the disk has space, but only [`Storage::close`] makes the next start fast.
+/// queued entries, but only [`Storage::close`] makes the next start fast.
 #[derive(Clone, Debug)]
 pub struct Storage(Arc<StorageInner>);
 
@@ -94,10 +94,11 @@ impl Storage {
             &env.telemetry,
         );
         let shared = Arc::new(shared);
+        // First, because the votes may need the space of pooled files.
+        shared.check_free_space();
         let votes = open_votes(env, dir, &shared, is_new)?;
         let node = read_node(env, dir)?;
         clean_up_partitions(env, dir, &votes)?;
-        shared.check_free_space();
         let queues: Vec<_> = (0..writers).map(|_| Arc::new(WriterQueue::new(Arc::clone(&shared)))).collect();
         let storage = Self(Arc::new(StorageInner {
             shared,
@@ -223,21 +224,11 @@ impl Storage {
     ) -> Result<PartitionLog, OpenError> {
         self.check_open()?;
         check_partition_config(&config)?;
-        let shared = &self.0.shared;
-        let dir = self.partition_dir(id);
         let reserved = self.0.logs.reserve(id);
         if self.partition_exists(id)? {
             return Err(OpenError::PartitionExists { id });
         }
-        let unfinished = with_suffix(&dir, NEW_SUFFIX);
-        let failed = |action, error| FileError::new(action, &unfinished, error);
-        if exists(&*shared.disk, &unfinished)? {
-            shared.disk.remove_dir_all(&unfinished).map_err(|e| failed("remove", e))?;
-        }
-        shared.disk.create_dir_all(&unfinished).map_err(|e| failed("create", e))?;
-        create_first_segment(shared, &unfinished, id, &config)?;
-        shared.disk.rename(&unfinished, &dir).map_err(|e| failed("rename", e))?;
-        sync_parent(&*shared.disk, &dir)?;
+        self.create_directory(id, &config).map_err(|error| self.stop_if_full(error))?;
         self.recover_partition(reserved, config)
     }
 
@@ -386,8 +377,8 @@ impl Storage {
         &self.0.votes
     }
 
-    /// Periodic maintenance, to be called about every 250 ms: closes the files of idle logs, shrinks caches, checks the
-    /// free space, and retries writes on a full disk. Does not block: the writers do the disk operations.
+    /// Periodic maintenance, to be called about every 250 ms: closes the files of idle logs, shrinks caches, and checks
+    /// the free space. Does not block: the writers do the disk operations.
     pub fn tick(&self) {
         if let Some(waker) = self.0.queues.first().and_then(|queue| queue.request_space_check()) {
             waker.wake();
@@ -437,8 +428,32 @@ impl Storage {
             return Err(OpenError::File(error));
         }
         match self.stopped() {
-            Some(reason @ StopReason::Failed(_)) => Err(OpenError::Stopped(reason)),
+            Some(reason) if reason.is_failure() => Err(OpenError::Stopped(reason)),
             _ => Ok(()),
+        }
+    }
+
+    /// Durably creates the directory of a partition, with its first segment.
+    fn create_directory(&self, id: PartitionId, config: &PartitionConfig) -> Result<(), OpenError> {
+        let shared = &self.0.shared;
+        let dir = self.partition_dir(id);
+        let unfinished = with_suffix(&dir, NEW_SUFFIX);
+        let failed = |action, error| FileError::new(action, &unfinished, error);
+        if exists(&*shared.disk, &unfinished)? {
+            shared.disk.remove_dir_all(&unfinished).map_err(|e| failed("remove", e))?;
+        }
+        shared.disk.create_dir_all(&unfinished).map_err(|e| failed("create", e))?;
+        create_first_segment(shared, &unfinished, id, config)?;
+        shared.disk.rename(&unfinished, &dir).map_err(|e| failed("rename", e))?;
+        Ok(sync_parent(&*shared.disk, &dir)?)
+    }
+
+    /// Stops the storage if the disk had no space to create or open a partition. The owner then cannot mistake the
+    /// partition for a damaged one, and quarantine it.
+    fn stop_if_full(&self, error: OpenError) -> OpenError {
+        match error {
+            OpenError::File(error) if error.is_no_space() => OpenError::Stopped(self.0.shared.fail(&error)),
+            error => error,
         }
     }
 
@@ -483,9 +498,6 @@ impl Storage {
         let path = self.0.shared.dir.join(VOTES_FILE);
         match lock(&outcome).take() {
             Some(Ok(())) => Ok(()),
-            Some(Err(AppendError::DiskFull)) => {
-                Err(FileError::new("write", &path, io::ErrorKind::StorageFull.into()).into())
-            }
             Some(Err(error)) => Err(FileError::new("write", &path, io::Error::other(error)).into()),
             None => Err(OpenError::Stopped(StopReason::Closed)),
         }
@@ -506,7 +518,7 @@ impl Storage {
             return Err(OpenError::NoSuchPartition { id });
         }
         let queue = Arc::clone(&self.0.queues[(id.get() % self.0.queues.len() as u64) as usize]);
-        let (state, writer) = recover(shared, &dir, id, &config)?;
+        let (state, writer) = recover(shared, &dir, id, &config).map_err(|error| self.stop_if_full(error))?;
         let log = LogInner::new(id, dir, &config, Arc::clone(shared), queue, state, writer);
         if !reserved.publish(&log) {
             return Err(OpenError::Stopped(StopReason::Closed));
@@ -538,9 +550,6 @@ impl Drop for StorageInner {
     fn drop(&mut self) {
         for log in self.logs.all() {
             log.stop(StopReason::Closed);
-            // Makes the writer answer appends that wait for disk space.
-            let waits_for_space = log.lock().waits_for_space;
-            log.enqueue(waits_for_space.then_some(Op::Retry));
         }
         self.votes.close();
         self.queues.iter().for_each(|queue| queue.close());

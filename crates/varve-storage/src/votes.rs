@@ -3,10 +3,9 @@
 //! The vote file is a small log: the header block of a segment, one frame with the votes of all groups, and one frame
 //! for each set of changes that were saved together. Deleted votes are changes too. Torn writes and damage are
 //! distinguished as in segments. The file is rewritten when it has grown, and at a start that finds votes which are not
-//! confirmed as durable. If the disk has no space for that, the existing file is repaired in place.
+//! confirmed as durable.
 
 use crate::atomic_file::{create_or_replace, sync_parent, temporary_path, write_temporary};
-use crate::error::is_no_space;
 use crate::frame::{FrameHeader, FrameKind, Salt, padding};
 use crate::scan::{Expected, read_frame, scan};
 use crate::segment_header::{SEGMENT_HEADER_BYTES, SegmentHeader, SegmentHeaderFault};
@@ -17,7 +16,7 @@ use bytes::{Buf, BufMut, Bytes};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::future::poll_fn;
-use std::io::{self, IoSlice};
+use std::io::IoSlice;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Poll, Waker};
@@ -108,7 +107,7 @@ impl VoteStore {
 
     /// Creates the file of a new data directory.
     pub(crate) fn create(shared: &Shared, path: &Path) -> Result<(), OpenError> {
-        write_file(shared, path, &BTreeMap::new()).map_err(VoteWriteError::into_error)?;
+        write_file(shared, path, &BTreeMap::new())?;
         Ok(())
     }
 
@@ -143,15 +142,11 @@ impl VoteStore {
         }
         let changes: Changes = waiting.iter().map(|(group, vote, _)| (*group, *vote)).collect();
         let stopped = lock(&self.0.queue).stopped.clone();
-        let result = match stopped.filter(|reason| matches!(reason, StopReason::Failed(_))) {
+        let result = match stopped.filter(StopReason::is_failure) {
             Some(reason) => Err(AppendError::Stopped(reason)),
-            None => self.write(&mut writer, &changes).map_err(|error| match error {
-                VoteWriteError::Full(error) => {
-                    tracing::warn!(%error, "the disk is too full to write a vote");
-                    AppendError::DiskFull
-                }
-                VoteWriteError::Failed(error) => AppendError::Stopped(self.fail(&error)),
-            }),
+            None => {
+                self.write(&mut writer, &changes).map_err(|error| AppendError::Stopped(self.fail(&error)))
+            }
         };
         if result.is_ok() {
             apply(&mut lock(&self.0.durable), &changes);
@@ -159,8 +154,7 @@ impl VoteStore {
         for (_, _, done) in waiting {
             done(result.clone());
         }
-        // A partial frame may have overwritten the marker.
-        if matches!(result, Ok(()) | Err(AppendError::DiskFull)) {
+        if result.is_ok() {
             self.write_marker(&mut writer);
         }
     }
@@ -214,29 +208,20 @@ impl VoteStore {
         .await
     }
 
-    fn write(&self, writer: &mut VoteFile, changes: &Changes) -> Result<(), VoteWriteError> {
+    fn write(&self, writer: &mut VoteFile, changes: &Changes) -> Result<(), FileError> {
         if writer.position >= writer.compact_at {
             let mut votes = lock(&self.0.durable).clone();
             apply(&mut votes, changes);
-            match write_file(&self.0.shared, &self.0.path, &votes) {
-                Ok(file) => {
-                    *writer = file;
-                    return Ok(());
-                }
-                // The old file can still be used while it has space.
-                Err(VoteWriteError::Full(_)) => {}
-                Err(error) => return Err(error),
-            }
+            *writer = write_file(&self.0.shared, &self.0.path, &votes)?;
+            return Ok(());
         }
         let next = writer.next_index;
         let changes = changes.iter().map(|(group, vote)| (*group, *vote));
         let frame = encode_frame(writer.salt, FrameKind::Votes, next, next, changes);
         let failed = |action, error| FileError::new(action, &self.0.path, error);
         let slices = &mut [IoSlice::new(&frame)];
-        let written = writer.file.write_all_at(slices, writer.position);
-        // A partial frame is invalid, and the next one overwrites it.
-        written.map_err(|e| VoteWriteError::of(failed("write", e)))?;
-        writer.file.sync_data().map_err(|e| VoteWriteError::Failed(failed("sync", e)))?;
+        writer.file.write_all_at(slices, writer.position).map_err(|e| failed("write", e))?;
+        writer.file.sync_data().map_err(|e| failed("sync", e))?;
         writer.position += frame.len() as u64;
         writer.next_index = writer.next_index.next();
         Ok(())
@@ -283,7 +268,7 @@ fn write_file(
     shared: &Shared,
     path: &Path,
     votes: &BTreeMap<PartitionId, Vote>,
-) -> Result<VoteFile, VoteWriteError> {
+) -> Result<VoteFile, FileError> {
     let temporary = temporary_path(path);
     let header = header(shared.entropy.next_u64());
     let salt = Salt::new(header.incarnation);
@@ -296,34 +281,11 @@ fn write_file(
     content.extend(encode_frame(salt, FrameKind::Marker, next, next, []));
     content.resize(content.len() + SPARE_BYTES, 0);
     let file = create_or_replace(&*shared.disk, &temporary);
-    let file = file.map_err(|e| VoteWriteError::of(FileError::new("create", &temporary, e)))?;
-    write_temporary(&*shared.disk, &temporary, &*file, &mut [IoSlice::new(&content)])
-        .map_err(VoteWriteError::of)?;
-    // A full disk leaves the old file at the path. After any other error, the content of the path is unknown.
-    let renamed = shared.disk.rename(&temporary, path);
-    renamed.map_err(|e| VoteWriteError::of(FileError::new("rename into place", path, e)))?;
-    sync_parent(&*shared.disk, path).map_err(VoteWriteError::Failed)?;
+    let file = file.map_err(|e| FileError::new("create", &temporary, e))?;
+    write_temporary(&*shared.disk, &temporary, &*file, &mut [IoSlice::new(&content)])?;
+    shared.disk.rename(&temporary, path).map_err(|e| FileError::new("rename into place", path, e))?;
+    sync_parent(&*shared.disk, path)?;
     Ok(VoteFile { file, salt, position, next_index: next, compact_at: COMPACT_BYTES.max(position * 2) })
-}
-
-/// Votes were not written.
-enum VoteWriteError {
-    /// The disk is full. The file still contains all earlier votes.
-    Full(FileError),
-    /// The content of the file is unknown.
-    Failed(FileError),
-}
-
-impl VoteWriteError {
-    fn of(error: FileError) -> Self {
-        if is_no_space(error.kind()) { Self::Full(error) } else { Self::Failed(error) }
-    }
-
-    fn into_error(self) -> FileError {
-        match self {
-            Self::Full(error) | Self::Failed(error) => error,
-        }
-    }
 }
 
 /// Reads the votes in a file. Changes nothing.
@@ -386,7 +348,7 @@ impl VoteFileContent {
     }
 
     /// Returns the file to write to: this one if a marker confirms all its votes and it has space for more, otherwise a
-    /// new one. If the disk is too full for a new one, repairs and returns this one.
+    /// new one.
     fn into_file(
         self,
         shared: &Shared,
@@ -394,34 +356,15 @@ impl VoteFileContent {
     ) -> Result<(BTreeMap<PartitionId, Vote>, VoteFile), OpenError> {
         let has_grown = self.end + SPARE_BYTES as u64 / 2 > self.len_bytes || self.end >= COMPACT_BYTES;
         if !self.has_marker || has_grown {
-            match write_file(shared, path, &self.votes) {
-                Ok(file) => return Ok((self.votes, file)),
-                Err(VoteWriteError::Full(error)) => {
-                    tracing::warn!(%error, "the disk is too full to compact the vote file: keeping the old one");
-                }
-                Err(VoteWriteError::Failed(error)) => return Err(error.into()),
-            }
+            let file = write_file(shared, path, &self.votes)?;
+            return Ok((self.votes, file));
         }
         let file = shared.disk.open(path, OpenMode::Write).map_err(|e| FileError::new("open", path, e))?;
-        if !self.has_marker {
-            self.repair_in_place(&*file).map_err(|e| FileError::new("write", path, e))?;
-        }
         let salt = self.salt;
         let position = self.end;
         let next_index = self.next_index;
         let file = VoteFile { file, salt, position, next_index, compact_at: COMPACT_BYTES.max(position * 2) };
         Ok((self.votes, file))
-    }
-
-    /// Rewrites the votes in place, because they may exist in the page cache only, and overwrites the rest with zeros,
-    /// so that no vote that was never durable becomes valid again.
-    fn repair_in_place(&self, file: &dyn DiskFile) -> io::Result<()> {
-        let len = usize::try_from(self.end).map_err(|_| io::ErrorKind::FileTooLarge)?;
-        let mut content = vec![0; len];
-        file.read_exact_at(&mut content, 0)?;
-        content.resize(usize::try_from(self.len_bytes).map_err(|_| io::ErrorKind::FileTooLarge)?, 0);
-        file.write_all_at(&mut [IoSlice::new(&content)], 0)?;
-        file.sync_data()
     }
 }
 

@@ -258,8 +258,7 @@ impl WriterQueue {
 
 /// A callback with its result, ready to be called.
 pub(crate) struct Completion {
-    /// The number of the operation in its queue, counted from 0. Callbacks are called in this order, also those of
-    /// operations that have waited for disk space during several groups.
+    /// The number of the operation in its queue, counted from 0. Callbacks are called in this order.
     pub(crate) op_number: u64,
     callback: Callback,
 }
@@ -293,7 +292,7 @@ pub(crate) fn reject_op(op_number: u64, op: Op, reason: &StopReason, completed: 
             let error = AppendError::Stopped(reason.clone());
             completed.push(Completion::append(op_number, done, Err(error)));
         }
-        Op::Truncate { done, .. } | Op::Reset { done, .. } | Op::Replace { done, .. } => {
+        Op::Truncate { done, .. } | Op::Reset { done, .. } => {
             let error = TruncateError::Stopped(reason.clone());
             completed.push(Completion::truncation(op_number, done, Err(error)));
         }
@@ -302,7 +301,6 @@ pub(crate) fn reject_op(op_number: u64, op: Op, reason: &StopReason, completed: 
         | Op::DeleteSegments { .. }
         | Op::SaveIndex { .. }
         | Op::Idle
-        | Op::Retry
         | Op::Close
         | Op::CloseWithoutCheckpoint => {}
     }

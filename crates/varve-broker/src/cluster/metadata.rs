@@ -38,7 +38,7 @@ pub fn read_metadata(
 /// Longest wait for the answer of one other node.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The pause before the other nodes are asked again, or the copy is opened again after the disk was full.
+/// The pause before the other nodes are asked again.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
 /// How long a running node with a damaged copy waits for another node to lead the controller.
@@ -126,28 +126,15 @@ impl MetadataOpener<'_> {
         Ok(StoredMetadata::Missing { partitions: partitions.len() })
     }
 
-    /// Opens the copy as this node's replica of the controller's group. Waits while the disk has no space for the files
-    /// that this creates.
+    /// Opens the copy as this node's replica of the controller's group.
     async fn join_group(&self) -> Result<MetadataLog, OpenReplicaError> {
         let founder = (self.peers.node() == FOUNDER).then_some(FOUNDER);
         let voters = founder.into_iter().collect();
         let group = RaftSettings { timing: self.timing, voters, ..RaftSettings::default() };
         let id = PartitionId::CONTROLLER;
-        let mut has_waited = false;
-        loop {
-            let initial = MetadataState(Metadata::new(self.identity.first_producer_id()));
-            let settings = CommandLogSettings::default();
-            match MetadataLog::join(self.env, self.storage, id, self.peers, &group, initial, settings).await {
-                Err(error) if error.is_disk_full() => {
-                    if !has_waited {
-                        tracing::warn!(%error, "the disk is full: the start continues once there is space");
-                    }
-                    has_waited = true;
-                }
-                outcome => return outcome,
-            }
-            sleep(RETRY_PAUSE).await;
-        }
+        let initial = MetadataState(Metadata::new(self.identity.first_producer_id()));
+        let settings = CommandLogSettings::default();
+        MetadataLog::join(self.env, self.storage, id, self.peers, &group, initial, settings).await
     }
 
     /// Waits until another node leads the controller, and then quarantines the damaged copy.

@@ -34,13 +34,13 @@ pub(crate) use balancer::hand_over;
 
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 use varve_env::Env;
 use varve_storage::Storage;
 
 use crate::limits::CHECK_INTERVAL;
 
-/// How long a disk still counts as full when it has space again. When retention frees a little space now and then,
+/// How long a full disk is announced at least. When retention frees a little space now and then,
 /// leadership would otherwise move back and forth.
 const FULL_DISK_TIME_MIN: Duration = Duration::from_secs(30);
 
@@ -60,15 +60,14 @@ pub async fn run(view: ClusterView, env: Env, storage: Storage, replacement_dela
 
 /// Announces this node, and again whenever its disk becomes full or has space. Never returns.
 async fn announce(view: ClusterView) {
-    let mut last_full = LastFull::default();
     let mut announced = None;
     loop {
-        let is_disk_full = last_full.counts_as_full(view.metadata.is_disk_full());
+        let is_disk_full = view.metadata.is_disk_full();
         if announced != Some(is_disk_full) {
             view.gossip.announce(&view.identity, is_disk_full).await;
             announced = Some(is_disk_full);
         }
-        sleep(CHECK_INTERVAL).await;
+        sleep(if is_disk_full { FULL_DISK_TIME_MIN } else { CHECK_INTERVAL }).await;
     }
 }
 
@@ -84,39 +83,5 @@ async fn log_other_clusters(view: ClusterView) {
         }
         logged = problems;
         next_change(&mut changes).await;
-    }
-}
-
-/// When the disk of this node was full for the last time.
-#[derive(Debug, Default)]
-struct LastFull(Option<Instant>);
-
-impl LastFull {
-    /// Returns whether the disk counts as full. `is_full` is whether it has no space now.
-    fn counts_as_full(&mut self, is_full: bool) -> bool {
-        if is_full {
-            self.0 = Some(Instant::now());
-        }
-        self.0.is_some_and(|last| last.elapsed() < FULL_DISK_TIME_MIN)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use tokio::time::advance;
-
-    use super::*;
-
-    #[tokio::test(start_paused = true)]
-    async fn a_disk_counts_as_full_until_it_has_had_space_for_a_while() {
-        let mut last_full = LastFull::default();
-        assert!(!last_full.counts_as_full(false));
-        for _ in 0..3 {
-            assert!(last_full.counts_as_full(true));
-            advance(FULL_DISK_TIME_MIN / 2).await;
-            assert!(last_full.counts_as_full(false), "retention has freed a little space");
-        }
-        advance(FULL_DISK_TIME_MIN / 2).await;
-        assert!(!last_full.counts_as_full(false));
     }
 }

@@ -163,12 +163,7 @@ async fn until_current(id: PartitionId, view: &ClusterView, topics: &LocalTopics
                 partition.progress().leader
             }
             // It will be opened again, or replaced by a new copy. Another replica has to lead in the meantime.
-            Some(Replica::Failed(_)) => {
-                if view.metadata.is_disk_full() {
-                    return;
-                }
-                view.leader_hint(id).filter(|leader| *leader != view.this())
-            }
+            Some(Replica::Failed(_)) => view.leader_hint(id).filter(|leader| *leader != view.this()),
         };
         if leader.is_some() {
             last_led = Instant::now();

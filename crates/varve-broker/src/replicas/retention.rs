@@ -13,8 +13,7 @@ use crate::local_topics::LocalTopics;
 /// How often the time of retention is saved.
 const TIME_SAVE_INTERVAL: Duration = Duration::from_secs(3600);
 
-/// Runs the periodic work of storage, such as retries of writes on a full disk. Must run before the first Raft group is
-/// opened. Never returns.
+/// Runs the periodic work of storage, such as measuring the free space. Never returns.
 pub async fn run_storage_ticks(storage: Storage) {
     let mut ticks = interval(STORAGE_TICK_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -65,7 +64,7 @@ pub(crate) async fn apply_retention(topics: LocalTopics, peers: Peers, every: Du
             let topic = &target.topic.name;
             let partition = target.partition;
             let now = peers.retention_time(Duration::from_millis(target.topic.settings.retention_ms));
-            // On a full disk, a trim waits for the space that those of other partitions can free.
+            // If followers have full disks, a trim waits for the space that those of other partitions can free.
             match timeout(RETENTION_TRIM_TIMEOUT, replica.apply_retention(now)).await {
                 Ok(Ok(None)) => {}
                 Ok(Ok(Some(log_start_offset))) => {
@@ -84,8 +83,6 @@ pub(crate) async fn apply_retention(topics: LocalTopics, peers: Peers, every: Du
 
 #[cfg(test)]
 mod tests {
-    use std::io::ErrorKind;
-
     use varve_controller::TopicSettings;
     use varve_env::disk::OpKind;
     use varve_replica::{Acks, Partition, Produce};
@@ -97,7 +94,7 @@ mod tests {
     use crate::topics::NewTopic;
 
     #[tokio::test]
-    async fn trim_that_waits_for_disk_space_does_not_delay_other_partitions() {
+    async fn trim_that_waits_does_not_delay_other_partitions() {
         let cluster = TestCluster::start(1).await;
         let broker = cluster.any();
         let settings = TopicSettings {
@@ -125,12 +122,15 @@ mod tests {
         let [first, second] = &replicas[..] else { panic!("both partitions are open") };
 
         let disk = &cluster.disks[&broker.view.this()];
-        disk.fail_from(OpKind::Write, 0, ErrorKind::StorageFull);
+        let second_end = second.status().last;
+        let blocked = disk.block(OpKind::Sync);
         let retention =
             apply_retention(broker.topics.local.clone(), broker.peers.clone(), Duration::from_millis(10));
         let trimmed = async {
-            until("the first trim waits for space", async || first.status().disk_full.then_some(())).await;
-            disk.heal();
+            let has_trim = || second.status().last > second_end;
+            until("the second trim is appended", async || has_trim().then_some(())).await;
+            assert_eq!(first.progress().log_start_offset, Offset::default(), "the first trim waits");
+            drop(blocked);
             let is_trimmed = || second.progress().log_start_offset > Offset::default();
             until("the second partition is trimmed", async || is_trimmed().then_some(())).await;
         };

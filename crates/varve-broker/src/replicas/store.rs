@@ -164,7 +164,6 @@ impl ReplicaStore {
         let set_aside = move || {
             let last = match storage.open_partition(id, PartitionConfig::default()) {
                 Ok(log) => log.last_log_id(),
-                Err(error) if error.is_disk_full() => return Err(error),
                 Err(_) => None,
             };
             storage.close_partition(id)?;
@@ -230,8 +229,7 @@ impl ReplicaStore {
         let must_keep = match &replica {
             _ if must_keep => true,
             Some(Replica::Open(partition)) => partition.damage().is_some(),
-            // On a full disk, a sound replica may not open either. In quarantine, its files would keep the disk full.
-            Some(Replica::Failed(error)) if !was_open => !error.is_disk_full(),
+            Some(Replica::Failed(_)) if !was_open => true,
             Some(Replica::Elsewhere) => false,
             Some(Replica::Failed(_)) | None => !self.is_sound(id).await,
         };
@@ -333,12 +331,12 @@ impl ReplicaStore {
         leftovers.chain(voted.filter(|id| state.was_deleted(*id))).collect()
     }
 
-    /// Whether a partition's log opens without damage, or only a full disk prevents that.
+    /// Whether a partition's log opens without damage.
     async fn is_sound(&self, id: PartitionId) -> bool {
         let storage = self.storage.clone();
         let opened =
             self.env.blocking.run(move || storage.open_partition(id, PartitionConfig::default())).await;
-        opened.err().is_none_or(|error| error.is_disk_full())
+        opened.is_ok()
     }
 }
 
@@ -359,11 +357,8 @@ impl WantedReplica {
 
 #[cfg(test)]
 mod tests {
-    use std::io;
-    use std::path::PathBuf;
-
     use varve_replica::StateMachine;
-    use varve_storage::{FileError, Vote};
+    use varve_storage::Vote;
     use varve_types::Timestamp;
 
     use super::*;
@@ -416,21 +411,6 @@ mod tests {
         let (id, replica) = until("the replica is open", find_replica).await;
         within(store.remove(id, Some(replica), false, false)).await;
         assert!(!store.storage.was_removed(id).unwrap() && !store.storage.is_rejoining(id).unwrap());
-    }
-
-    /// Moving replicas away has to free the disk.
-    #[tokio::test]
-    async fn replica_that_could_not_be_opened_on_a_full_disk_is_not_quarantined() {
-        let cluster = TestCluster::start(1).await;
-        let store = cluster.replica_store();
-        let id = PartitionId::new(77);
-        drop(store.storage.create_partition(id, PartitionConfig::default()).unwrap());
-        let source = Arc::new(io::Error::from(io::ErrorKind::StorageFull));
-        let error = OpenError::File(FileError { action: "create", path: PathBuf::new(), source });
-        let failed = Replica::Failed(Arc::new(OpenReplicaError::Storage(error)));
-        within(store.remove(id, Some(failed), false, false)).await;
-        assert!(store.storage.was_removed(id).unwrap());
-        assert!(!cluster.is_quarantined(id));
     }
 
     #[tokio::test]

@@ -290,7 +290,7 @@ impl Topics {
     }
 
     /// Waits a few seconds until the partitions of a topic are open and have leaders. If that fails, for example
-    /// because the disk is full, this returns no error: the partitions exist, and a client that repeated the change
+    /// because servers are down, this returns no error: the partitions exist, and a client that repeated the change
     /// would only be refused.
     async fn wait_for_new_partitions(&self, name: &TopicName) {
         let ready = async {

@@ -407,9 +407,6 @@ impl CommandSnapshot {
     }
 }
 
-/// Pause before a snapshot is saved again after the disk was full.
-const SAVE_RETRY_PAUSE: Duration = Duration::from_secs(1);
-
 /// The file `snapshot` of a command log. An older snapshot never replaces a newer one, since the log may no longer have
 /// the entries between them.
 #[derive(Clone, Debug)]
@@ -453,10 +450,7 @@ impl SnapshotFile {
         if *newest > last {
             return Err(io::Error::other("this node already has a newer snapshot"));
         }
-        self.log.save_snapshot(snapshot.encode()).map_err(|error| {
-            let kind = if error.is_disk_full() { io::ErrorKind::StorageFull } else { io::ErrorKind::Other };
-            io::Error::new(kind, error)
-        })?;
+        self.log.save_snapshot(snapshot.encode()).map_err(io::Error::other)?;
         *newest = last;
         Ok(())
     }
@@ -469,32 +463,14 @@ impl SnapshotFile {
         if !snapshot.replaces_log {
             wait_durable(&self.log, last).await?;
         }
-        self.replace_when_space(&snapshot).await?;
+        let file = self.clone();
+        let saved = snapshot.clone();
+        self.blocking.run(move || file.replace(&saved)).await?;
         if snapshot.replaces_log { reset_log(&self.log, snapshot.checkpoint).await } else { Ok(()) }
     }
 
-    /// Like [`SnapshotFile::replace`], but waits while the disk is full. An error would stop the replica.
-    async fn replace_when_space(&self, snapshot: &CommandSnapshot) -> io::Result<()> {
-        let mut has_waited = false;
-        loop {
-            let file = self.clone();
-            let replacement = snapshot.clone();
-            match self.blocking.run(move || file.replace(&replacement)).await {
-                Err(error) if error.kind() == io::ErrorKind::StorageFull => {
-                    if !has_waited {
-                        let partition = self.log.id();
-                        tracing::warn!(%partition, %error, "the disk is full: a snapshot of another member waits for free space");
-                    }
-                    has_waited = true;
-                }
-                outcome => return outcome,
-            }
-            tokio::time::sleep(SAVE_RETRY_PAUSE).await;
-        }
-    }
-
     /// Completes an installation that a crash has interrupted between its two steps: saving the snapshot, and replacing
-    /// the log. Fails with `StorageFull` while the disk is full: the start of the node must not wait for space.
+    /// the log.
     pub(crate) async fn finish_install(&self) -> io::Result<()> {
         let file = self.clone();
         let snapshot = match self.blocking.run(move || file.read()).await? {
@@ -506,11 +482,7 @@ impl SnapshotFile {
         if self.log.first_index() > last.index.next() || self.contains(last).await? {
             return Ok(());
         }
-        tokio::select! {
-            biased;
-            reset = reset_log(&self.log, snapshot.checkpoint) => reset,
-            () = wait_until_full(&self.log) => Err(io::ErrorKind::StorageFull.into()),
-        }
+        reset_log(&self.log, snapshot.checkpoint).await
     }
 
     /// Whether the log contains this entry, or starts directly after it.
@@ -531,7 +503,7 @@ pub(crate) async fn reset_log(log: &PartitionLog, state: EndState) -> io::Result
     }
 }
 
-/// Interval at which the functions below check the log.
+/// Interval at which [`wait_durable`] checks the log.
 const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Returns once an appended entry is durable on this node.
@@ -543,20 +515,6 @@ pub(crate) async fn wait_durable(log: &PartitionLog, entry: LogId) -> io::Result
         tokio::time::sleep(CHECK_INTERVAL).await;
     }
     Ok(())
-}
-
-/// Like [`wait_durable`], but also returns if the log has stopped, or while the disk is full.
-pub(crate) async fn wait_durable_or_full(log: &PartitionLog, entry: LogId) {
-    while log.durable_index() < Some(entry.index) && !log.waits_for_space() && log.stopped().is_none() {
-        tokio::time::sleep(CHECK_INTERVAL).await;
-    }
-}
-
-/// Returns once changes of the log wait for disk space.
-async fn wait_until_full(log: &PartitionLog) {
-    while !log.waits_for_space() {
-        tokio::time::sleep(CHECK_INTERVAL).await;
-    }
 }
 
 #[cfg(test)]

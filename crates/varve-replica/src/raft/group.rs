@@ -160,7 +160,7 @@ impl RaftGroup {
             LogStore::new(log.clone(), storage.votes().clone(), id, blocking, env.telemetry.stages.clone());
         let synced = store.synced.subscribe();
         machine.disk_wait = store.disk_wait.clone();
-        let DiskWait { is_blocked: blocked_by_disk, stopping, .. } = store.disk_wait.clone();
+        let DiskWait { is_blocked: blocked_by_disk, stopping } = store.disk_wait.clone();
         let heartbeat_invalidator = store.heartbeat_invalidator.clone();
         let election_pause = store.election_pause.clone();
         let member_contacts = Arc::new(MemberContacts::new(settings.timing.quorum_backoff()));
@@ -405,8 +405,7 @@ impl RaftGroup {
     }
 
     /// Whether this replica leads and has applied an entry of its term, and therefore all entries that were committed
-    /// before its election. Unlike [`RaftGroup::barrier`], this needs no answer from openraft, which is blocked while the
-    /// disk is full.
+    /// before its election. Unlike [`RaftGroup::barrier`], this needs no answer from openraft.
     pub(crate) fn has_applied_entry_as_leader(&self) -> bool {
         let applied = self.applied.borrow().last;
         self.leading().is_some_and(|term| applied.is_some_and(|last| last.term == term))
@@ -436,7 +435,7 @@ impl RaftGroup {
     }
 
     /// Requests a snapshot, with which openraft deletes trimmed segments, if there are any. Applying a trim does the
-    /// same, but the disk may have had no space for the segment that replaces the last one.
+    /// same, but openraft keeps the segments that it still sends to a slow follower.
     pub(crate) fn purge_trimmed(&self) {
         // A command log has no trims.
         if self.command_check.is_none() && self.log.has_trimmed_segments() {
@@ -514,7 +513,6 @@ fn open_error(id: PartitionId, error: io::Error) -> OpenReplicaError {
     match error.kind() {
         io::ErrorKind::InvalidData => OpenReplicaError::DataLost { id, reason: error.to_string() },
         io::ErrorKind::Unsupported => OpenReplicaError::Unsupported { id, reason: error.to_string() },
-        io::ErrorKind::StorageFull => OpenReplicaError::DiskFull { id },
         _ => error.downcast().map_or_else(consensus_error, OpenReplicaError::Storage),
     }
 }

@@ -31,12 +31,10 @@ const RETRY_PAUSE: Duration = Duration::from_millis(10);
 /// Pause between checks of the disk while an operation takes long. A shorter one would cost too much when thousands of
 /// groups save votes at the same time.
 const DISK_CHECK_PAUSE: Duration = Duration::from_millis(100);
-/// Pause before a vote is saved again after the disk was full.
-const VOTE_RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// How long openraft may wait for a slow disk before requests of other members are rejected.
 const SLOW_DISK_TIME_MAX: Duration = Duration::from_secs(1);
-/// How long new entries wait until the snapshot of the entries before them is installed, unless the disk is full or does
-/// not respond.
+/// How long new entries wait until the snapshot of the entries before them is installed, unless the disk does not
+/// respond.
 const SNAPSHOT_TIME_MAX: Duration = Duration::from_secs(30);
 /// Number of traces that a leader remembers for its followers. An entry that is sent later only lacks their spans.
 const TRACES_MAX: usize = 64;
@@ -80,7 +78,6 @@ impl LogStore {
         blocking: Blocking,
         stages: Stages,
     ) -> Self {
-        let disk_wait = DiskWait::new(log.clone());
         let first_own = Arc::new(AtomicU64::new(u64::MAX));
         let reader = LogReader { log, votes, group, blocking, traces: Arc::default(), first_own };
         Self {
@@ -89,7 +86,7 @@ impl LogStore {
             submitted: 0,
             answered: watch::Sender::new(0),
             synced: watch::Sender::new(Offset::default()),
-            disk_wait,
+            disk_wait: DiskWait::default(),
             heartbeat_invalidator: CacheInvalidator::default(),
             election_pause: ElectionPause::default(),
         }
@@ -187,7 +184,7 @@ impl LogStore {
                     pending.finish(result);
                 }
             });
-            match self.reader.log.append_accepted(entries.clone(), done) {
+            match self.reader.log.append(entries.clone(), done) {
                 Ok(_) => {
                     self.submitted += 1;
                     self.disk_wait.is_blocked.store(false, Ordering::Relaxed);
@@ -209,25 +206,21 @@ impl LogStore {
         drop(self.answered.subscribe().wait_for(|answered| *answered >= submitted).await);
     }
 
-    /// Saves a vote durably. Tries again while the disk is full.
+    /// Saves a vote durably.
     async fn write_vote(&self, vote: Vote) -> io::Result<()> {
         let LogReader { votes, group, .. } = &self.reader;
-        loop {
-            let (sender, saved) = oneshot::channel();
-            votes.save(*group, vote, Box::new(move |result| drop(sender.send(result))));
-            match saved.await {
-                Ok(Err(AppendError::DiskFull)) => tokio::time::sleep(VOTE_RETRY_PAUSE).await,
-                Ok(result) => return result.map_err(io::Error::other),
-                Err(_) => return Err(io::Error::other("the vote was not saved")),
-            }
+        let (sender, saved) = oneshot::channel();
+        votes.save(*group, vote, Box::new(move |result| drop(sender.send(result))));
+        match saved.await {
+            Ok(result) => result.map_err(io::Error::other),
+            Err(_) => Err(io::Error::other("the vote was not saved")),
         }
     }
 }
 
 /// Runs operations of the disk for which openraft waits. A clone shares the state.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct DiskWait {
-    log: PartitionLog,
     /// Whether openraft waits for disk space, or has waited long for a slow disk. The whole group is blocked meanwhile.
     pub(super) is_blocked: Arc<AtomicBool>,
     /// Set when the replica stops, so that a blocked operation gives up.
@@ -235,17 +228,12 @@ pub(super) struct DiskWait {
 }
 
 impl DiskWait {
-    pub(super) fn new(log: PartitionLog) -> Self {
-        Self { log, is_blocked: Arc::default(), stopping: Arc::default() }
-    }
-
-    /// Waits for an operation, which on a full disk takes until there is space. Gives up when the replica stops.
+    /// Waits for an operation. If it takes long, gives up when the replica stops.
     pub(super) async fn run<T>(&self, operation: impl Future<Output = T> + Send) -> io::Result<T> {
         let since = Instant::now();
         let mut operation = pin!(operation);
         loop {
-            let is_full = self.log.waits_for_space();
-            if is_full || since.elapsed() >= SLOW_DISK_TIME_MAX {
+            if since.elapsed() >= SLOW_DISK_TIME_MAX {
                 self.is_blocked.store(true, Ordering::Relaxed);
                 self.check_running()?;
             }
@@ -668,7 +656,7 @@ mod tests {
             let log_id = LogId::new(Term::new(0), Index::new(index));
             Entry::command(log_id, Timestamp::new(5), body.clone())
         };
-        log.append_accepted((0..3000).map(command).collect(), Box::new(|_| {})).unwrap();
+        log.append((0..3000).map(command).collect(), Box::new(|_| {})).unwrap();
         // Opened again, so that the entries are not in memory.
         storage.close_partition(log.id()).unwrap();
         let log = storage.open_partition(log.id(), PartitionConfig::default()).unwrap();
@@ -707,7 +695,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn entries_wait_for_a_snapshot_for_as_long_as_the_disk_is_full() {
+    async fn entries_wait_for_a_snapshot_for_as_long_as_the_disk_does_not_respond() {
         let (_storage, mut store) = open(&FaultyDisk::new(1));
         let log = store.reader.log.clone();
         store.disk_wait.is_blocked.store(true, Ordering::Relaxed);
@@ -741,26 +729,10 @@ mod tests {
         assert!(store.save_vote(&RaftVote { leader_id, committed: true }).await.is_err());
     }
 
-    #[tokio::test]
-    async fn a_stopping_replica_does_not_wait_for_disk_space() {
-        const DEADLINE: Duration = Duration::from_secs(30);
-        for truncates in [false, true] {
-            let disk = FaultyDisk::new(1);
-            let (_storage, mut store) = open(&disk);
-            store.append([entry(0), entry(1)], IOFlushed::noop()).await.unwrap();
-            store.wait_flushed().await;
-            disk.set_capacity(Some(0));
-            store.disk_wait.stopping.store(true, Ordering::Relaxed);
-            let ended = if truncates {
-                let last_kept = Some(to_raft(LogId::new(Term::new(1), Index::new(0))));
-                tokio::time::timeout(DEADLINE, store.truncate_after(last_kept)).await
-            } else {
-                store.append([entry(2)], IOFlushed::noop()).await.unwrap();
-                let leader_id = LeaderId { term: 2, voted_for: 1 };
-                let vote = RaftVote { leader_id, committed: false };
-                tokio::time::timeout(DEADLINE, store.save_vote(&vote)).await
-            };
-            assert!(ended.expect("the replica can stop").is_err());
-        }
+    #[tokio::test(start_paused = true)]
+    async fn a_stopping_replica_does_not_wait_for_a_slow_disk() {
+        let disk_wait = DiskWait::default();
+        disk_wait.stopping.store(true, Ordering::Relaxed);
+        assert!(disk_wait.run(std::future::pending::<()>()).await.is_err());
     }
 }

@@ -248,7 +248,7 @@ impl RaftGroup {
                 return if is_lost { Ok(false) } else { Err("does not answer".to_owned()) };
             }
             Ok(_) if is_lost => return Err(NOT_LOST.to_owned()),
-            // Its log is damaged or incomplete, or it waits for disk space to open it. It will copy that of this node.
+            // Its log is damaged or incomplete. It will copy that of this node.
             Ok(Err(PeerError::NoSuchGroup { .. })) => return Ok(false),
             Ok(Err(error)) => return Err(format!("cannot vote: {error}")),
             Ok(Ok(Response::Vote(answer))) => answer,
@@ -475,9 +475,8 @@ async fn append_sole_voter(
         RaftMembership::new(vec![BTreeSet::from([node.get()])], BTreeMap::from([(node.get(), ())]));
     let body = encode(&membership.expect("the only voter is a member"));
     entries.push(Entry::membership(LogId::new(term, index), time, body));
-    // This does not wait until the entries are durable, which could take long on a full disk. Later entries are durable
-    // only after these.
-    log.append_accepted(entries, Box::new(|_| {})).map_err(io::Error::other)?;
+    // This need not wait until the entries are durable: later entries are durable only after these.
+    log.append(entries, Box::new(|_| {})).map_err(io::Error::other)?;
     tracing::warn!(partition = %log.id(), %term, "this replica continues as the only voter of its group: entries that it lacks are lost");
     Ok(())
 }
@@ -549,9 +548,7 @@ fn get_members(bytes: &mut &[u8]) -> Option<BTreeSet<u64>> {
 mod tests {
     use super::*;
     use crate::raft::tests::create_log;
-    use std::io::ErrorKind;
-    use varve_env::disk::{FaultyDisk, OpKind};
-    use varve_types::Timestamp;
+    use varve_env::disk::FaultyDisk;
 
     fn sample() -> RaftMembership {
         let configs = vec![BTreeSet::from([1, 2, 3]), BTreeSet::from([3, 4, 5])];
@@ -588,24 +585,6 @@ mod tests {
         assert!(may_continue(second, first, second, false), "the other one still hears this leader");
         assert!(!may_continue(first, second, second, true), "the other one was the leader");
         assert!(!may_continue(first, second, lost, false), "the other one still hears the leader");
-    }
-
-    #[tokio::test]
-    async fn a_forced_membership_does_not_wait_for_disk_space() {
-        let disk = FaultyDisk::new(1);
-        let (_env, storage, log) = create_log(&disk);
-        let nodes = BTreeMap::from([(1, ()), (2, ())]);
-        let both = RaftMembership::new(vec![BTreeSet::from([1, 2])], nodes).unwrap();
-        let (sender, written) = oneshot::channel();
-        let entry = Entry::membership(LogId::default(), Timestamp::default(), encode(&both));
-        log.append_accepted(vec![entry], Box::new(move |result| drop(sender.send(result)))).unwrap();
-        written.await.unwrap().unwrap();
-        // There is only space for the vote.
-        disk.fail_from(OpKind::Write, 1, ErrorKind::StorageFull);
-        let node = NodeId::new(1);
-        let forced = force_sole_voter(&log, storage.votes(), node, Term::new(1), false);
-        tokio::time::timeout(Duration::from_secs(30), forced).await.expect("it does not wait").unwrap();
-        assert!(is_sole_voter(log.end_state().membership.as_ref(), node));
     }
 
     #[tokio::test]

@@ -134,8 +134,7 @@ impl Proposer {
     /// Whether this node leads, and its disk is so far behind those of its followers that no more batches are accepted.
     fn is_disk_behind(&mut self, now: Instant) -> bool {
         let log = self.group.log();
-        // While the disk is full, batches are not delayed but rejected.
-        if self.term.is_none() || log.waits_for_space() {
+        if self.term.is_none() {
             self.unsynced = None;
             return false;
         }

@@ -42,10 +42,6 @@ impl RaftGroup {
             }
             // Requests would accumulate in openraft's queue meanwhile.
             return match request {
-                // Other voters can elect a leader whose disk has space.
-                Request::Propose(_) if self.log().is_full() && self.members().voters.len() == 1 => {
-                    Ok(Response::Proposed(Err(ProduceError::DiskFull)))
-                }
                 Request::Propose(_) => Ok(Response::Proposed(Err(ProduceError::NotLeader { leader: None }))),
                 _ => Err(rejected(&"the disk is full or does not respond")),
             };
@@ -79,7 +75,6 @@ impl RaftGroup {
                 if !self.is_consistent_snapshot(&vote, &snapshot) {
                     return Err(rejected(&"the snapshot is malformed or of another version"));
                 }
-                self.delete_trimmed_records(&vote, &snapshot);
                 let installed = self.raft().install_full_snapshot(vote, snapshot).await;
                 Response::Snapshot(installed.map_err(|error| rejected(&error))?)
             }
@@ -172,7 +167,7 @@ impl RaftGroup {
     }
 
     /// Deletes the records of a data partition that the leader has deleted, according to its snapshot. On a full disk,
-    /// this replica does not receive the trims that would free space, and has no space to install the snapshot.
+    /// openraft waits for space for a batch, and receives neither the trims after it nor the snapshot.
     fn delete_trimmed_records(&self, vote: &RaftVote, snapshot: &SnapshotOf<Types, Bytes>) {
         // If this replica leads now, other members may still need entries that a former leader has deleted.
         let is_former = self.is_former(vote);

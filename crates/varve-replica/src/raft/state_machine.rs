@@ -5,7 +5,7 @@
 //! data partition is the state before its first entry; a replica that installs it then receives all existing entries.
 //! The snapshot of a command log is the state of its state machine.
 
-use super::commands::{CommandSnapshot, SnapshotFile, reset_log, wait_durable, wait_durable_or_full};
+use super::commands::{CommandSnapshot, SnapshotFile, reset_log, wait_durable};
 use super::log_store::{DiskWait, READ_BYTES_MAX, read_entries};
 use super::membership;
 use super::types::{LogEntry, RaftLogId, RaftStoredMembership, Types, to_raft};
@@ -117,7 +117,6 @@ impl ReplicaStateMachine {
         metrics: Arc<ReplicaMetrics>,
     ) -> io::Result<Self> {
         let file = SnapshotFile::new(log.clone(), blocking);
-        let disk_wait = DiskWait::new(log.clone());
         let applied = match commands.as_deref_mut() {
             Some(commands) => commands_start_state(&log, &file, commands)?,
             None => start_state(&log)?,
@@ -133,7 +132,7 @@ impl ReplicaStateMachine {
             requests,
             unsaved_bytes: 0,
             file,
-            disk_wait,
+            disk_wait: DiskWait::default(),
             metrics,
         };
         if let Some(commands) = &mut machine.commands {
@@ -426,10 +425,9 @@ impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
     async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<Types, Bytes>> {
         match self {
             Self::Records { log, blocking, applied } => {
-                // Once the applied trim is durable, the segment that contains it can be deleted too. On a full disk,
-                // the trim itself may wait until earlier segments are deleted.
+                // Once the applied trim is durable, the segment that contains it can be deleted too.
                 if let Some(last) = applied {
-                    wait_durable_or_full(log, *last).await;
+                    wait_durable(log, *last).await?;
                 }
                 let log = log.clone();
                 let state = blocking.run(move || {
@@ -532,7 +530,7 @@ mod tests {
     #[tokio::test]
     async fn entries_that_openraft_does_not_pass_on_are_applied() {
         let (env, _storage, log) = create_log(&FaultyDisk::new(1));
-        log.append_accepted((0..4).map(batch).collect(), Box::new(|_| {})).unwrap();
+        log.append((0..4).map(batch).collect(), Box::new(|_| {})).unwrap();
         let mut machine = open(&env, &log);
         for (index, is_complete) in [(1, true), (3, true), (5, false)] {
             let last = Ok((LogEntry::stored(batch(index)), None));
@@ -546,10 +544,10 @@ mod tests {
     #[tokio::test]
     async fn the_last_snapshot_can_be_sent_before_the_log_is_purged() {
         let (env, _storage, log) = create_log(&FaultyDisk::new(1));
-        log.append_accepted(vec![batch(0)], Box::new(|_| {})).unwrap();
+        log.append(vec![batch(0)], Box::new(|_| {})).unwrap();
         log.roll();
         let trim = Entry::trim(at(1), TIME, Offset::new(1));
-        log.append_accepted(vec![trim], Box::new(|_| {})).unwrap();
+        log.append(vec![trim], Box::new(|_| {})).unwrap();
         let durable = tokio::time::timeout(Duration::from_secs(30), wait_durable(&log, at(1)));
         durable.await.expect("the entries are written").unwrap();
         let mut machine = open(&env, &log);

@@ -84,16 +84,24 @@ async fn commands_that_admit_rejects_are_not_proposed() {
     assert_eq!((log.partition().status().last, log.state().0), (last, 2));
 }
 
+/// The commits of consumers must not use up the reserve, which would stop the node.
 #[tokio::test]
-async fn a_large_command_does_not_block_small_ones_on_a_full_disk() {
+async fn a_shard_rejects_commands_at_the_end_of_the_reserve() {
     let fixture = Fixture::new();
-    let log = open(&fixture).await;
+    let (peers, group) = fixture.sole_member();
+    let shard = PartitionId::new(1);
+    let settings = CommandLogSettings::default();
+    let joined =
+        CommandLog::join(&fixture.env, &fixture.storage, shard, &peers, &group, Sum::default(), settings);
+    let log = within(joined).await.unwrap();
     assert_eq!(within(log.propose(2)).await.unwrap(), Ok(2));
-    // A part of the reserve.
-    fixture.disk.set_free_bytes(Some(1024 * 1024));
+    fixture.disk.set_free_bytes(Some(8 * 1024 * 1024));
     fixture.storage.tick();
     until("the disk is full", || log.is_disk_full().then_some(())).await;
-    let refused = within(log.propose(VERY_LONG)).await;
+    let refused = within(log.propose(4)).await;
     assert!(matches!(refused, Err(ProduceError::DiskFull)), "{refused:?}");
+    fixture.disk.set_free_bytes(None);
+    fixture.storage.tick();
+    until("the disk has space", || (!log.is_disk_full()).then_some(())).await;
     assert_eq!(within(log.propose(4)).await.unwrap(), Ok(6));
 }

@@ -10,7 +10,7 @@ use std::num::ParseIntError;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Condvar, Mutex};
 use tokio::sync::Semaphore;
-use varve_env::disk::{CrashMode, FaultyDisk, Op, OpKind};
+use varve_env::disk::{CrashMode, FaultyDisk, OpKind};
 use varve_env::{Env, SeededEntropy};
 use varve_replica::{
     CommandLog, CommandLogSettings, MemoryNetwork, OpenReplicaError, PeerNetwork, Peers, RaftSettings,
@@ -150,30 +150,6 @@ async fn a_snapshot_without_disk_space_is_followed_by_a_later_one() {
     node.disk.heal();
     propose().await;
     until("a snapshot exists", || node.disk.contents(Path::new(SNAPSHOT)).ok()).await;
-}
-
-#[tokio::test]
-async fn a_member_with_a_full_disk_installs_the_snapshot_once_there_is_space() {
-    let network = network();
-    let (node, sum) = start_purged(&network).await;
-    let learner = NodeId::new(2);
-    let new = start(&network, learner, FaultyDisk::new(2)).await;
-    new.disk.set_free_bytes(Some(0));
-    drop(new.disk.take_ops());
-    let leader = node.log.partition().clone();
-    let adding = tokio::spawn(async move { leader.add_learner(learner).await });
-    let mut attempts = 0;
-    until("the member has tried twice to save the snapshot", || {
-        assert!(!new.log.has_stopped(), "a full disk must not stop the replica");
-        let is_attempt = |op: &&Op| op.kind == OpKind::Write && op.path.ends_with("snapshot.tmp");
-        attempts += new.disk.take_ops().iter().filter(is_attempt).count();
-        (attempts >= 2).then_some(())
-    })
-    .await;
-    new.disk.set_free_bytes(None);
-    within(adding).await.unwrap().unwrap();
-    within(new.log.barrier_with_retries()).await.unwrap();
-    assert_eq!(new.log.state().0, sum);
 }
 
 #[tokio::test]
@@ -391,27 +367,4 @@ async fn an_interrupted_snapshot_installation_is_completed() {
         steps += 1;
     }
     assert!(steps > 5, "only {steps} steps were interrupted");
-}
-
-/// The start of a node waits until each replica is open or has failed.
-#[tokio::test]
-async fn a_replica_without_space_to_complete_a_snapshot_installation_opens_later() {
-    let network = network();
-    let (leader, sum) = start_purged(&network).await;
-    let learner = NodeId::new(2);
-    let new = start(&network, learner, FaultyDisk::new(2)).await;
-    // The snapshot gets its name, but the first segment after it does not.
-    new.disk.fail_nth(OpKind::Rename, 1, ErrorKind::Other);
-    let partition = leader.log.partition().clone();
-    let adding = tokio::spawn(async move { partition.add_learner(learner).await });
-    until("the new member stops", || new.log.has_stopped().then_some(())).await;
-    let disk = new.crash(CrashMode::SyncedOnly).await;
-    disk.set_free_bytes(Some(0));
-    let error = try_start::<Sum>(&network, learner, disk.clone()).await.map(drop).unwrap_err();
-    assert!(error.is_disk_full(), "{error}");
-    disk.set_free_bytes(None);
-    let new = start(&network, learner, disk).await;
-    within(adding).await.unwrap().unwrap();
-    within(new.log.barrier_with_retries()).await.unwrap();
-    assert_eq!(new.log.state().0, sum);
 }

@@ -74,23 +74,32 @@ async fn acknowledged_batches_survive_a_power_cut_of_the_leader() {
     }
 }
 
+/// Leaves half of the reserve free on a node's disk, so that it has no room for any batch.
+async fn fill_disk(cluster: &Cluster, node: NodeId) {
+    set_free_space(cluster, node, Some(32 * 1024 * 1024)).await;
+}
+
+/// Makes a node's disk full, or frees it with `None`, and waits until the node has measured that.
+async fn set_free_space(cluster: &Cluster, node: NodeId, bytes: Option<u64>) {
+    let node = &cluster.nodes[&node];
+    node.disk.set_free_bytes(bytes);
+    until("the free space is measured", || {
+        node.storage.tick();
+        (node.partition.status().disk_full == bytes.is_some()).then_some(())
+    })
+    .await;
+}
+
 #[tokio::test]
-async fn batches_are_not_acknowledged_while_the_disk_is_full() {
-    let mut cluster = Cluster::new(1).await;
+async fn batches_are_rejected_while_the_disk_is_full() {
+    let cluster = Cluster::new(1).await;
     let node = NodeId::new(1);
     cluster.append(batch(&["kept"])).await;
-    cluster.nodes[&node].disk.set_capacity(Some(0));
-    let large = "x".repeat(400_000);
-    let lost = within(cluster.partition(node).enqueue(produce(batch(&[&large])))).await.unwrap();
-    until("the disk is full", || cluster.partition(node).status().disk_full.then_some(())).await;
+    fill_disk(&cluster, node).await;
     let refused = within(cluster.partition(node).produce(produce(batch(&["refused"])))).await;
     assert!(matches!(refused, Err(ProduceError::DiskFull)), "{refused:?}");
     assert_eq!(values(cluster.partition(node), 0).await, ["kept"], "reads continue");
-    let disk = cluster.cut_power(node).await;
-    let outcome = within(lost.wait()).await;
-    assert!(outcome.is_err(), "{outcome:?}");
-    disk.set_capacity(None);
-    cluster.start(node, disk).await;
+    set_free_space(&cluster, node, None).await;
     cluster.append(batch(&["after"])).await;
     assert_eq!(values(cluster.partition(node), 0).await, ["kept", "after"]);
 }
@@ -102,14 +111,13 @@ async fn a_burst_that_exceeds_the_free_space_is_rejected_in_part() {
     cluster.append(batch(&["kept"])).await;
     let node = &cluster.nodes[&NodeId::new(1)];
     // The end of a full disk shows that the free space was measured.
-    for (capacity, is_full) in [(0, true), (node.disk.used_bytes() + 1_000_000, false)] {
-        node.disk.set_capacity(Some(capacity));
-        until("the free space is measured", || {
-            node.storage.tick();
-            (node.partition.status().disk_full == is_full).then_some(())
-        })
-        .await;
-    }
+    fill_disk(&cluster, NodeId::new(1)).await;
+    node.disk.set_capacity(Some(node.disk.used_bytes() + 1_000_000));
+    until("the free space is measured", || {
+        node.storage.tick();
+        (!node.partition.status().disk_full).then_some(())
+    })
+    .await;
     let large = batch(&[&"x".repeat(100_000)]);
     let mut burst = Vec::new();
     for _ in 0..20 {
@@ -117,6 +125,11 @@ async fn a_burst_that_exceeds_the_free_space_is_rejected_in_part() {
     }
     let last = within(burst.pop().unwrap().wait()).await;
     assert!(matches!(last, Err(ProduceError::DiskFull)), "{last:?}");
+    for sent in burst {
+        let outcome = within(sent.wait()).await;
+        assert!(matches!(outcome, Ok(_) | Err(ProduceError::DiskFull)), "{outcome:?}");
+    }
+    assert_eq!(node.storage.stopped(), None);
 }
 
 #[tokio::test]
@@ -126,28 +139,16 @@ async fn a_restarted_leader_does_not_reuse_ids_of_lost_entries() {
     cluster.wait_in_sync().await;
     let leader = cluster.leader().await;
     let follower = others(&cluster, leader)[0];
-    // The disk of the leader is full, so that it sends entries that it cannot write.
+    // The leader sends an entry that it has not synced.
     let node = &cluster.nodes[&leader];
+    let blocked = node.disk.block(OpKind::Sync);
+    let _sent = within(node.partition.enqueue(produce(batch(&["unsynced"])))).await.unwrap();
     let has_entry = || (cluster.partition(follower).status().next_offset == Offset::new(2)).then_some(());
-    retry("a follower has an entry that the leader cannot write", async || {
-        node.disk.set_capacity(Some(0));
-        let large = produce(batch(&[&"x".repeat(400_000)]));
-        let sent = within(node.partition.enqueue(large)).await.unwrap();
-        tokio::select! {
-            () = until("a follower has the entry", has_entry) => Some(()),
-            // Another write was the first to find the disk full.
-            outcome = sent.wait() => {
-                assert!(matches!(outcome, Err(ProduceError::DiskFull)), "{outcome:?}");
-                node.disk.set_capacity(None);
-                node.storage.tick();
-                None
-            }
-        }
-    })
-    .await;
+    until("a follower has the entry", has_entry).await;
+    node.disk.halt_after(0);
+    drop(blocked);
     // It restarts before an election, without the entries that it sent.
     let disk = cluster.cut_power(leader).await;
-    disk.set_capacity(None);
     cluster.start(leader, disk).await;
     cluster.append(batch(&["next"])).await;
     cluster.append(batch(&["last"])).await;
@@ -365,24 +366,6 @@ async fn a_leader_whose_disk_does_not_respond_is_replaced() {
     assert_ne!(cluster.leader().await, slow);
     drop(blocked);
     cluster.wait_in_sync().await;
-}
-
-/// While an entry waits for disk space, openraft is blocked and cannot return the read index.
-#[tokio::test(start_paused = true)]
-async fn a_read_on_a_leader_with_a_full_disk_fails_once_it_no_longer_leads() {
-    let cluster = Cluster::on_slow_disks(Duration::from_millis(1), None, 300).await;
-    cluster.append(batch(&["kept"])).await;
-    let node = &cluster.nodes[&cluster.leader().await];
-    node.disk.set_capacity(Some(0));
-    let large = "x".repeat(400_000);
-    let _sent = within(node.partition.enqueue(produce(batch(&[&large])))).await.unwrap();
-    until("the disk is full", || node.partition.status().disk_full.then_some(())).await;
-    // A change of the members is an entry too.
-    let change = node.partition.add_learner(NodeId::new(4));
-    let changed = tokio::time::timeout(Duration::from_millis(50), change).await;
-    assert!(changed.is_err(), "{changed:?}");
-    let refused = within(node.partition.barrier(Consistency::Linearizable)).await;
-    assert!(matches!(refused, Err(ReadError::NotLeader { .. })), "{refused:?}");
 }
 
 /// A node that leads many partitions would run out of memory, although each has few records.
@@ -766,7 +749,7 @@ async fn a_follower_with_a_full_disk_does_not_block_the_group() {
     cluster.wait_in_sync().await;
     let leader = cluster.leader().await;
     let full = others(&cluster, leader)[0];
-    cluster.nodes[&full].disk.set_capacity(Some(0));
+    fill_disk(&cluster, full).await;
     let rest: Vec<NodeId> = cluster.nodes.keys().copied().filter(|node| *node != full).collect();
     let large = "x".repeat(200_000);
     for _ in 0..20 {
@@ -775,7 +758,7 @@ async fn a_follower_with_a_full_disk_does_not_block_the_group() {
     let lag = cluster.partition(cluster.leader_among(&rest).await).followers()[&full].lag_entries;
     assert!(lag > 0, "the full disk has no space for the batches");
     assert!(refuses_requests(&cluster, full).await, "requests do not accumulate meanwhile");
-    cluster.nodes[&full].disk.set_capacity(None);
+    cluster.nodes[&full].disk.set_free_bytes(None);
     // Free space is checked periodically.
     until("the follower has caught up", || {
         cluster.nodes[&full].storage.tick();
@@ -793,7 +776,7 @@ async fn a_follower_with_a_full_disk_answers_that_it_does_not_lead() {
     let cluster = Cluster::with_first_leader(leader, 600_000, &nodes).await;
     cluster.append(batch(&["0"])).await;
     cluster.wait_in_sync().await;
-    cluster.nodes[&full].disk.set_capacity(Some(0));
+    fill_disk(&cluster, full).await;
     let large = "x".repeat(200_000);
     retry("the follower has no space for a batch", async || {
         cluster.append(batch(&[&large])).await;
@@ -825,12 +808,7 @@ async fn a_follower_with_a_full_disk_deletes_what_the_leader_has_deleted() {
     let (cluster, full) = filled_cluster(&value).await;
     let rest = others(&cluster, full);
     let node = &cluster.nodes[&full];
-    node.disk.set_capacity(Some(node.disk.used_bytes()));
-    until("the disk is full", || {
-        node.storage.tick();
-        node.partition.status().disk_full.then_some(())
-    })
-    .await;
+    fill_disk(&cluster, full).await;
     for _ in 0..10 {
         cluster.append_among(&rest, batch(&[&value])).await;
     }
@@ -845,7 +823,7 @@ async fn a_follower_with_a_full_disk_deletes_what_the_leader_has_deleted() {
     cluster.wait_in_sync().await;
 }
 
-/// The snapshot needs a new segment, which does not fit on the disk before old ones are deleted.
+/// The snapshot needs a new segment, which may use the reserve.
 #[tokio::test]
 async fn a_follower_with_a_full_disk_installs_a_snapshot() {
     let value = "x".repeat(30_000);
@@ -853,7 +831,7 @@ async fn a_follower_with_a_full_disk_installs_a_snapshot() {
     let rest = others(&cluster, full);
     let node = &cluster.nodes[&full];
     cluster.network.isolate(full);
-    node.disk.set_capacity(Some(node.disk.used_bytes()));
+    fill_disk(&cluster, full).await;
     for _ in 0..10 {
         cluster.append_among(&rest, batch(&[&value])).await;
     }
@@ -874,38 +852,13 @@ async fn a_follower_with_a_full_disk_installs_a_snapshot() {
 }
 
 #[tokio::test]
-async fn a_replica_that_cannot_save_its_vote_on_a_full_disk_continues_later() {
+async fn a_follower_that_waits_for_disk_space_can_be_stopped() {
     let cluster = Cluster::new(3).await;
     cluster.append(batch(&["0"])).await;
     cluster.wait_in_sync().await;
-    let old = cluster.leader().await;
-    let [full, new] = others(&cluster, old)[..] else { panic!("there are two others") };
-    let disk = &cluster.nodes[&full].disk;
-    disk.set_capacity(Some(0));
-    within(cluster.partition(old).transfer_leadership(new)).await.unwrap();
-    retry("the vote waits", async || refuses_requests(&cluster, full).await.then_some(())).await;
-    cluster.append_among(&[old, new], batch(&["1"])).await;
-    disk.set_capacity(None);
-    until("the replica has caught up", || {
-        cluster.nodes[&full].storage.tick();
-        assert!(!cluster.partition(full).has_stopped());
-        (cluster.partition(full).status().next_offset == Offset::new(2)).then_some(())
-    })
-    .await;
-}
-
-#[tokio::test]
-async fn a_replica_whose_vote_waits_for_disk_space_can_be_stopped() {
-    let cluster = Cluster::new(3).await;
-    cluster.append(batch(&["0"])).await;
-    cluster.wait_in_sync().await;
-    let old = cluster.leader().await;
-    let [full, new] = others(&cluster, old)[..] else { panic!("there are two others") };
-    // The log has accepted an entry that does not fit on the disk. The vote would fit, but must not be saved before it.
-    cluster.nodes[&full].disk.set_free_bytes(Some(0));
-    cluster.append_among(&[old, new], batch(&[&"x".repeat(400_000)])).await;
-    until("the disk is full", || cluster.partition(full).status().disk_full.then_some(())).await;
-    within(cluster.partition(old).transfer_leadership(new)).await.unwrap();
-    retry("the vote waits", async || refuses_requests(&cluster, full).await.then_some(())).await;
+    let full = others(&cluster, cluster.leader().await)[0];
+    fill_disk(&cluster, full).await;
+    cluster.append_among(&others(&cluster, full), batch(&["1"])).await;
+    retry("the batch waits", async || refuses_requests(&cluster, full).await.then_some(())).await;
     within(cluster.partition(full).stop()).await;
 }

@@ -1,39 +1,6 @@
-use crate::fixture::{Fixture, append, batch, produce, values, within};
-use futures::FutureExt;
-use std::time::Duration;
-use tokio::time::timeout;
-use varve_replica::{Consistency, PartitionSettings, ReadError, Start};
-use varve_types::{NodeId, Offset, Timestamp};
-
-/// While an entry waits for disk space, openraft is blocked and cannot return the read index.
-#[tokio::test]
-async fn a_leader_with_a_full_disk_serves_its_first_read() {
-    let fixture = Fixture::single_threaded();
-    let partition = fixture.join(PartitionSettings::default()).await.unwrap();
-    let mut watcher = partition.follow();
-    while watcher.now().leader.is_none() {
-        within(watcher.changed()).await.unwrap();
-    }
-    append(&partition, batch(&["kept"])).await.unwrap();
-    fixture.disk.set_capacity(Some(0));
-    let large = "x".repeat(400_000);
-    let _sent = within(partition.enqueue(produce(batch(&[&large])))).await.unwrap();
-    let full = async {
-        while !partition.status().disk_full {
-            tokio::task::yield_now().await;
-        }
-    };
-    within(full).await;
-    // A change of the members is an entry too.
-    assert!(partition.add_learner(NodeId::new(2)).now_or_never().is_none());
-    let blocked = async {
-        let barrier = || partition.barrier(Consistency::Linearizable);
-        while timeout(Duration::from_millis(100), barrier()).await.is_ok() {}
-    };
-    within(blocked).await;
-    within(partition.recovered()).await.unwrap();
-    assert_eq!(values(&partition, 0).await, ["kept"]);
-}
+use crate::fixture::{Fixture, append, batch, values, within};
+use varve_replica::{Consistency, ReadError, Start};
+use varve_types::{Offset, Timestamp};
 
 #[tokio::test]
 async fn a_read_at_the_tail_is_empty_and_beyond_it_an_error() {

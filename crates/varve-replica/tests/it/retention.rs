@@ -250,14 +250,15 @@ async fn all_replicas_delete_their_last_segment_if_its_records_have_expired() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_follower_with_a_full_disk_deletes_its_last_segment_later() {
+async fn a_follower_with_a_full_disk_deletes_its_last_segment() {
     let cluster = Cluster::on_slow_disks(Duration::from_millis(1), Some(NodeId::new(1)), 3_000).await;
     let value = "x".repeat(16 * 1024);
     cluster.append(batch(&[&value])).await;
     cluster.wait_in_sync().await;
     let leader = cluster.leader().await;
     let (_, follower) = cluster.nodes.iter().find(|(node, _)| **node != leader).unwrap();
-    follower.disk.set_free_bytes(Some(0));
+    // Much less than the reserve.
+    follower.disk.set_free_bytes(Some(1_000_000));
     until("the disk is full", || {
         follower.storage.tick();
         follower.partition.status().disk_full.then_some(())
@@ -265,22 +266,8 @@ async fn a_follower_with_a_full_disk_deletes_its_last_segment_later() {
     .await;
     let end = Offset::new(1);
     within(cluster.partition(leader).trim(end)).await.unwrap();
-    until("the follower has applied the trim", || {
-        (follower.partition.progress().log_start_offset == end).then_some(())
-    })
-    .await;
-    // The paused time only advances when all tasks wait, so the follower has tried to delete the segment.
-    tokio::time::sleep(Duration::from_secs(1)).await;
     let is_deleted = || follower.partition.status().size_bytes < value.len() as u64;
-    assert!(!is_deleted(), "a new segment does not fit on the disk");
-    // Still much less than the reserve.
-    follower.disk.set_free_bytes(Some(1_000_000));
-    retry("the follower has deleted the record", async || {
-        follower.storage.tick();
-        within(follower.partition.apply_retention(Timestamp::new(START_MS))).await.unwrap();
-        is_deleted().then_some(())
-    })
-    .await;
+    until("the follower has deleted the record", || is_deleted().then_some(())).await;
 }
 
 #[tokio::test]

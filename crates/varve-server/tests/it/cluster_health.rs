@@ -7,7 +7,8 @@ use crate::test_cluster::{TestCluster, until};
 async fn every_node_reports_a_full_disk() {
     let cluster = TestCluster::start(3).await;
     let full = cluster.member(2).id();
-    cluster.disks[&2].set_capacity(Some(1));
+    // Less than the reserve.
+    cluster.disks[&2].set_free_bytes(Some(48 * 1024 * 1024));
     for number in 1..=3 {
         let health = until(async || {
             let health = cluster.health(number).await;
@@ -16,7 +17,7 @@ async fn every_node_reports_a_full_disk() {
         .await;
         assert!(health.problems.iter().any(|problem| problem.contains("(node-2) is full")), "{health:?}");
     }
-    cluster.disks[&2].set_capacity(None);
+    cluster.disks[&2].set_free_bytes(None);
     cluster.until_healthy().await;
 }
 

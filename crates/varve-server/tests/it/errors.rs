@@ -1,26 +1,25 @@
 //! Errors of a single node, with a real client. Other modules test the errors that belong to their subjects.
 
 use std::io::ErrorKind;
-use std::path::PathBuf;
-use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::task::JoinSet;
+use tonic::Request;
 use tonic::body::Body;
 use tonic::codegen::http;
-use tonic::{Request, Status};
 use tonic_reflection::pb::v1alpha::server_reflection_client::ServerReflectionClient;
 use tower::ServiceExt;
 use varve_api::headers;
 use varve_api::prost_types;
 use varve_api::v1;
-use varve_env::disk::{CrashMode, FaultyDisk, Op, OpKind};
+use varve_env::disk::{CrashMode, FaultyDisk, OpKind};
 use varve_server::{FatalError, Node, NodeConfig};
-use varve_types::{BatchBuilder, Compression, ProducerEpoch, ProducerId, Reason, Sequence, Timestamp, meta};
+use varve_types::{
+    ApiError, BatchBuilder, Compression, ProducerEpoch, ProducerId, Reason, Sequence, Timestamp, meta,
+};
 
 use crate::support::{
-    TOPIC, TestNode, batch, config, connect, consume_from, data_dir, encoded, env_on, record, refused,
-    segments, stream_from, values, within,
+    TOPIC, TestNode, batch, config, connect, consume_from, encoded, env_on, record, refused, segments,
+    stream_from, values, within,
 };
 
 #[tokio::test]
@@ -267,110 +266,58 @@ async fn deadline() {
 async fn node_recovers_from_a_full_disk() {
     let mut node = TestNode::start().await;
     node.produce("before").await;
-    node.disk.set_capacity(Some(1));
-    let large = encoded(&batch(&[&[b'x'; 500_000]], Compression::None));
-    let Filled { refusal, mut waiting, .. } = fill(&node, &large).await;
-    let error = refused(refusal, Reason::DiskFull);
+    // Less than the reserve.
+    node.disk.set_free_bytes(Some(48 * 1024 * 1024));
+    let error = produce_until_full(&node, &values(&["v"])).await;
     assert!(error.retry_after.is_some());
     assert_eq!(node.first_value().await, "before", "existing records can be read");
+    node.create_topic("other", 1).await;
 
-    node.disk.set_capacity(None);
-    while let Some(finished) = within(waiting.join_next()).await {
-        // Requests that were already accepted succeed. Requests that arrived on the full disk failed.
-        drop(finished.unwrap().map_err(|status| refused::<()>(Err(status), Reason::DiskFull)));
-    }
+    node.disk.set_free_bytes(None);
     produce_once_there_is_space(&node, &values(&["after"])).await;
 }
 
-/// A node with the topic `before`, whose disk is full. The metadata's log can take one more entry in preallocated
-/// space. A new partition needs more space.
-async fn node_with_full_disk() -> TestNode {
-    let settings = NodeConfig { retention_interval: Duration::from_millis(1), ..config() };
-    let mut node = TestNode::start_with(FaultyDisk::new(1), settings).await;
-    node.create_topic("before", 1).await;
-    node.disk.set_capacity(Some(node.disk.used_bytes()));
-    node
+#[tokio::test]
+async fn node_without_any_space_stops_and_starts_again_once_there_is_some() {
+    let mut node = TestNode::start().await;
+    node.produce("before").await;
+    let failed = node.node.failed();
+    node.disk.fail_from(OpKind::Write, 0, ErrorKind::StorageFull);
+    within(node.log.produce(values(&["lost"]))).await.expect_err("the record cannot be written");
+    let fatal = within(failed).await.to_string();
+    assert!(fatal.contains("the disk is full") && fatal.contains("free space"), "{fatal}");
+
+    let disk = node.disk.crash(CrashMode::ProcessOnly);
+    drop(node);
+    disk.heal();
+    let mut node = TestNode::start_with(disk, config()).await;
+    node.produce("after").await;
+    assert_eq!(node.all_values().await, ["before", "after"]);
 }
 
 #[tokio::test]
-async fn partitions_are_added_on_a_full_disk() {
-    let mut node = node_with_full_disk().await;
-    let more = v1::AlterTopicRequest { name: "before".to_owned(), partitions: Some(2), ..Default::default() };
-    let altered = within(node.cluster.alter_topic(more)).await.expect("the metadata has the partition");
-    assert_eq!(altered.into_inner().topic.unwrap().partitions.len(), 2);
-}
-
-#[tokio::test]
-async fn topic_created_on_a_full_disk_works_once_there_is_space() {
-    let mut node = node_with_full_disk().await;
-    let create = v1::CreateTopicRequest { name: TOPIC.to_owned(), ..Default::default() };
-    within(node.cluster.create_topic(create)).await.expect("the metadata has the topic");
-    refused(within(node.log.produce(values(&["v"]))).await, Reason::DiskFull);
-    node.disk.set_capacity(None);
-    produce_once_there_is_space(&node, &values(&["v"])).await;
-    assert_eq!(node.all_values().await, ["v"]);
-}
-
-#[tokio::test]
-async fn start_on_a_full_disk_continues_once_there_is_space() {
-    let TestNode { node, disk, .. } = TestNode::start().await;
-    within(node.shutdown()).await.expect("a clean stop");
-    disk.set_capacity(Some(disk.used_bytes()));
-    drop(disk.take_ops());
-    let starting = tokio::spawn(Node::start(env_on(&disk), config()));
-    // The first entry of the new term replaces the marker at the end of the metadata's log. The next entry contains the
-    // node's new address, and needs more space.
-    let metadata = data_dir().join("partitions/0000000000");
-    let is_blocked = async {
-        let mut writes = 0;
-        while writes < 2 {
-            tokio::time::sleep(Duration::from_millis(1)).await;
-            let ops = disk.take_ops();
-            let is_entry =
-                |path: &PathBuf| path.starts_with(&metadata) && path.extension().is_some_and(|e| e == "log");
-            writes += ops.iter().filter(|op| op.kind == OpKind::Write && is_entry(&op.path)).count();
-        }
-    };
-    within(is_blocked).await;
-    disk.set_capacity(None);
-    within(starting).await.unwrap().expect("the node starts");
-}
-
-#[tokio::test]
-async fn start_waits_for_space_to_create_the_metadata() {
+async fn start_without_space_for_the_metadata_says_so() {
     let disk = FaultyDisk::new(1);
     // The first two files are the votes and the identity of the node. The third one is the log of the metadata.
     disk.fail_from(OpKind::Rename, 2, ErrorKind::StorageFull);
-    drop(disk.take_ops());
-    let starting = tokio::spawn(Node::start(env_on(&disk), config()));
-    let new_metadata = data_dir().join("partitions/0000000000.new");
-    let has_tried_again = async {
-        let mut attempts = 0;
-        while attempts < 2 {
-            assert!(!starting.is_finished(), "a full disk must not end the start");
-            tokio::time::sleep(Duration::from_millis(1)).await;
-            let ops = disk.take_ops();
-            let is_attempt = |op: &&Op| op.kind == OpKind::Rename && op.path.starts_with(&new_metadata);
-            attempts += ops.iter().filter(is_attempt).count();
-        }
-    };
-    within(has_tried_again).await;
+    let error = within(Node::start(env_on(&disk), config())).await.map(drop).unwrap_err();
+    assert!(error.to_string().contains("the disk is full"), "{error}");
+    let disk = disk.crash(CrashMode::ProcessOnly);
     disk.heal();
-    within(starting).await.unwrap().expect("the node starts");
+    TestNode::start_with(disk, config()).await.produce("after").await;
 }
 
 #[tokio::test]
 async fn trim_frees_a_full_disk_after_a_restart() {
     let settings = NodeConfig { segment_bytes: 64 * 1024, ..config() };
-    let mut node = TestNode::start_with(FaultyDisk::new(1), settings.clone()).await;
-    node.produce("before").await;
-    node.disk.set_capacity(Some(8_000_000));
+    let disk = FaultyDisk::new(1);
+    disk.set_capacity(Some(8_000_000));
+    let node = TestNode::start_with(disk, settings.clone()).await;
     let large = encoded(&batch(&[&[b'x'; 50_000]], Compression::None));
-    let filled = fill(&node, &large).await;
-    drop(refused(filled.refusal, Reason::DiskFull));
+    produce_until_full(&node, &large).await;
     let mut node = node.crash(CrashMode::SyncedOnly, settings).await;
     let tail = node.try_tail().await.expect("the log can be read");
-    assert!(tail > filled.acknowledged, "{tail} of {}", filled.acknowledged);
+    assert!(tail > 100, "only {tail} records");
     let trim = v1::TrimTopicRequest { topic: TOPIC.to_owned(), partition: 0, before_offset: tail };
     within(node.cluster.trim_topic(trim)).await.expect("a trim is accepted on a full disk");
     produce_once_there_is_space(&node, &large).await;
@@ -416,31 +363,17 @@ async fn data_loss_names_file_and_position_and_affects_no_other_partition() {
     assert_eq!(node.produce("more").await, 10, "the only replica continues");
 }
 
-/// The outcome of [`fill`].
-struct Filled {
-    acknowledged: u64,
-    refusal: Result<tonic::Response<v1::ProduceResponse>, Status>,
-    /// Requests that were accepted before the node noticed the full disk. They wait for free space.
-    waiting: JoinSet<Result<tonic::Response<v1::ProduceResponse>, Status>>,
-}
-
-/// Produces until the node returns an error because the disk is full.
-async fn fill(node: &TestNode, request: &v1::ProduceRequest) -> Filled {
-    let mut waiting = JoinSet::new();
-    let mut acknowledged = 0;
-    loop {
-        let mut log = node.log.clone();
-        let request = request.clone();
-        waiting.spawn(async move { log.produce(request).await });
-        let pause = Duration::from_millis(20);
-        if let Ok(Some(finished)) = tokio::time::timeout(pause, waiting.join_next()).await {
-            match finished.unwrap() {
-                Ok(_) => acknowledged += 1,
-                refusal => return Filled { acknowledged, refusal, waiting },
+/// Repeats a request until it is refused because the disk is full.
+async fn produce_until_full(node: &TestNode, request: &v1::ProduceRequest) -> ApiError {
+    let mut log = node.log.clone();
+    let filled = async {
+        loop {
+            if let full @ Err(_) = log.produce(request.clone()).await {
+                return refused(full, Reason::DiskFull);
             }
         }
-        assert!(waiting.len() < 1000, "no request fails");
-    }
+    };
+    within(filled).await
 }
 
 /// Repeats a request until the node has checked the free space again.

@@ -1,7 +1,7 @@
 //! Injects faults: crashes, power cuts, partitions, held or slow links, slow and failing disks, and jumping
 //! wall clocks.
 
-use super::host::{NodeState, RESERVE_BYTES};
+use super::host::NodeState;
 use super::plan::{Plan, name_of};
 use super::report::Totals;
 use super::world::World;
@@ -335,8 +335,9 @@ impl FaultInjector {
 
     fn fill_disk(&mut self, world: &mut World, number: usize) {
         world.journal.note(&format!("the disk of {} is full", name_of(number)));
-        // Less than the reserve is free, so the node rejects batches. It can still write its own files.
-        world.host(number).disk.borrow().set_free_bytes(Some(RESERVE_BYTES / 4 * 3));
+        // The node rejects new batches at once, and those of other leaders soon. It can still write its own files.
+        let free_bytes = varve_storage::StorageConfig::default().reserve_bytes / 2 + 256 * 1024;
+        world.host(number).disk.borrow().set_free_bytes(Some(free_bytes));
         self.counts.other_faults += 1;
         self.schedule_within(world, NETWORK_MS_MAX, ScheduledEvent::EndFullDisk(number));
     }

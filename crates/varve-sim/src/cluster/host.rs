@@ -19,9 +19,6 @@ use varve_env::{Blocking, Env, SeededEntropy};
 use varve_gossip::{MemoryNetwork, Tags};
 use varve_server::{Discovery, Node, NodeConfig};
 
-/// Disk space that a node reserves for itself.
-pub(super) const RESERVE_BYTES: u64 = 1024 * 1024;
-
 /// The state of a host.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum NodeState {
@@ -168,7 +165,6 @@ impl Host {
         // Longer than a run: the replicas of a node that is down are never moved to others.
         config.replacement_delay = Duration::from_secs(3600);
         config.drain_timeout = Duration::from_secs(2);
-        config.storage.reserve_bytes = RESERVE_BYTES;
         config
     }
 }

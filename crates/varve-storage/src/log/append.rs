@@ -3,14 +3,11 @@
 use super::state::{LogState, Op};
 use super::{AppendDone, LogInner, PartitionLog};
 use crate::frame::frame_len;
-use crate::shared::Shared;
+use crate::space::Headroom;
 use crate::sparse_index::{IndexPoint, NO_CREATE_TIME};
 use crate::tail_cache::memory_bytes;
 use crate::{AppendError, BODY_BYTES_MAX, Entry, EntryKind};
-use varve_types::{Batch, Offset};
-
-/// Maximum size of a command that may use the reserve, in bytes.
-pub(super) const RESERVE_COMMAND_BYTES_MAX: usize = 64 * 1024;
+use varve_types::{Batch, Offset, PartitionId};
 
 /// The result of an append.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,48 +23,68 @@ impl PartitionLog {
     /// offsets. When this returns, [`PartitionLog::entries`] can read them; `done` is called when they are durable.
     /// Does not block and computes no checksums. The caller limits the entries that are not durable yet.
     ///
+    /// Entries may use a part of the [reserve](crate::StorageConfig::reserve_bytes). A leader asks
+    /// [`PartitionLog::has_room_for_batch`] before it accepts a new batch.
+    ///
     /// # Errors
     /// If nothing was appended. `done` is then dropped without a call.
     pub fn append(&self, entries: Vec<Entry>, done: AppendDone) -> Result<Appended, AppendError> {
-        self.append_if(Shared::has_room_for_new, entries, done)
-    }
-
-    /// Like [`PartitionLog::append`], for entries that a leader has accepted, on this or another node, while its disk
-    /// was not full ([`PartitionLog::is_full`]). They may use half of the reserve.
-    ///
-    /// # Errors
-    /// As for [`PartitionLog::append`].
-    pub fn append_accepted(&self, entries: Vec<Entry>, done: AppendDone) -> Result<Appended, AppendError> {
-        self.append_if(Shared::has_room_for_accepted, entries, done)
-    }
-
-    fn append_if(
-        &self,
-        has_room: fn(&Shared, u64) -> bool,
-        entries: Vec<Entry>,
-        done: AppendDone,
-    ) -> Result<Appended, AppendError> {
-        let room_needed = room_needed(&entries);
         let mut state = self.0.lock();
-        state.check_writable(has_room(&self.0.shared, room_needed))?;
+        state.check_writable()?;
+        let bytes = entries.iter().map(|entry| frame_len(entry.body.len())).sum();
+        if !entries.iter().all(|entry| self.has_room(entry.kind, bytes)) {
+            return Err(AppendError::DiskFull);
+        }
         let prepared = state.prepare(entries)?;
         let (appended, ops) = state.append(prepared, done, &self.0);
         self.0.enqueue_changes(state, ops);
         Ok(appended)
     }
+
+    /// Whether the disk is full: no more than the reserve is free.
+    #[must_use]
+    pub fn is_full(&self) -> bool {
+        self.0.shared.space.is_full()
+    }
+
+    /// Whether a leader may accept a batch of this size, after `earlier_bytes` that it has accepted and not appended
+    /// yet. The batch may reach into the reserve: a leader only hands over when its disk is full, so it would otherwise
+    /// reject large batches and remain the leader.
+    #[must_use]
+    pub fn has_room_for_batch(&self, bytes: usize, earlier_bytes: usize) -> bool {
+        let earlier_bytes = earlier_bytes as u64;
+        self.0.shared.space.fits(earlier_bytes + 1, Headroom::Whole)
+            && self.has_room(EntryKind::Batch, earlier_bytes + frame_len(bytes))
+    }
+
+    /// Whether a command of this size can be appended now.
+    #[must_use]
+    pub fn has_room_for_command(&self, bytes: usize) -> bool {
+        self.has_room(EntryKind::Command, frame_len(bytes))
+    }
+
+    /// Whether entries of this kind may use `bytes` of the disk.
+    fn has_room(&self, kind: EntryKind, bytes: u64) -> bool {
+        let space = &self.0.shared.space;
+        match kind {
+            EntryKind::Batch => space.fits(bytes, Headroom::Half),
+            EntryKind::Command if self.0.id != PartitionId::CONTROLLER => {
+                space.fits(bytes, Headroom::Quarter)
+            }
+            // A start, an election, a trim and a change of the retention need these.
+            EntryKind::Command | EntryKind::Blank | EntryKind::Membership | EntryKind::Trim => true,
+        }
+    }
 }
 
 impl LogState {
-    /// Checks whether the log accepts appends now. `has_room` is whether the disk has space for them.
-    pub(super) fn check_writable(&self, has_room: bool) -> Result<(), AppendError> {
+    /// Checks whether the log accepts appends now.
+    pub(super) fn check_writable(&self) -> Result<(), AppendError> {
         if let Some(reason) = &self.stopped {
             return Err(AppendError::Stopped(reason.clone()));
         }
         if self.truncating {
             return Err(AppendError::Truncating);
-        }
-        if self.waits_for_space || !has_room {
-            return Err(AppendError::DiskFull);
         }
         Ok(())
     }
@@ -129,7 +146,7 @@ impl LogState {
             self.segments.last_mut().end += frame_len(entry.body.len());
             self.end_state.apply(&entry, batch.as_ref(), log.producers_max);
             let memory_bytes = memory_bytes(&entry);
-            log.shared.add_accepted(memory_bytes as u64);
+            log.shared.space.add_accepted(memory_bytes as u64);
             self.queued_bytes += memory_bytes;
             self.queued_entries += 1;
             self.cache.push(entry.clone());
@@ -141,8 +158,8 @@ impl LogState {
         (Appended { first_offset, next_offset: self.end_state.next_offset }, ops)
     }
 
-    /// Whether the last segment must be completed before this entry. Only batches and commands start a new segment: on
-    /// a full disk, a trim must not wait for the space that it frees.
+    /// Whether the last segment must be completed before this entry. Only batches and commands start a new segment: the
+    /// other entries are accepted on a full disk, and must need little space.
     fn needs_new_segment(&self, entry: &Entry, segment_bytes: u64) -> bool {
         if !matches!(entry.kind, EntryKind::Batch | EntryKind::Command) || self.last_is_empty() {
             return false;
@@ -164,18 +181,6 @@ impl LogState {
         let header = self.segments.last().segment.header;
         segment_bytes.max(header.map_or(0, |header| header.first_position.saturating_mul(2)))
     }
-}
-
-/// The bytes for which the disk must have room. Entries that free space, or that are necessary for an election, do not
-/// count, because they may use the whole reserve.
-fn room_needed(entries: &[Entry]) -> u64 {
-    let is_exempt = |entry: &Entry| match entry.kind {
-        EntryKind::Batch => false,
-        EntryKind::Command => entry.body.len() <= RESERVE_COMMAND_BYTES_MAX,
-        EntryKind::Blank | EntryKind::Membership | EntryKind::Trim => true,
-    };
-    let counted = entries.iter().filter(|entry| !is_exempt(entry));
-    counted.map(|entry| frame_len(entry.body.len())).sum()
 }
 
 /// Checks a single entry and sets its base offset.

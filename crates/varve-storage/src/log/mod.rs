@@ -16,15 +16,12 @@ pub(crate) use state::{LogState, Op};
 
 use crate::atomic_file::{AtomicFileKind, read_atomic, write_atomic};
 use crate::chain::SNAPSHOT_FILE;
-use crate::frame::frame_len;
-use crate::segment_file::first_position;
 use crate::shared::Shared;
 use crate::writer_queue::WriterQueue;
 use crate::{
     AppendError, Damage, EndState, Entry, LogId, OpenError, PartitionConfig, ProducerCheck, ReadError,
     Retention, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, StopReason, TruncateError,
 };
-use append::RESERVE_COMMAND_BYTES_MAX;
 use bytes::Bytes;
 use create_time::Wanted;
 use std::fmt;
@@ -174,27 +171,19 @@ impl LogInner {
 
     /// Periodic maintenance, called by [`Storage::tick`](crate::Storage::tick).
     pub(crate) fn tick(self: &Arc<Self>) {
-        let op = {
-            let mut state = self.lock();
-            if state.stopped.is_some() {
-                return;
-            }
-            if state.waits_for_space {
-                Some(Op::Retry)
-            } else if std::mem::take(&mut state.has_appended)
-                || state.idle
-                || state.queued_entries > 0
-                || state.truncating
-            {
-                None
-            } else {
-                state.idle = true;
-                let durable_below = state.durable_below;
-                state.cache.clear_durable(durable_below);
-                Some(Op::Idle)
-            }
-        };
-        self.enqueue(op);
+        let mut state = self.lock();
+        if state.stopped.is_some() {
+            return;
+        }
+        let is_busy = std::mem::take(&mut state.has_appended) || state.queued_entries > 0 || state.truncating;
+        if is_busy || state.idle {
+            return;
+        }
+        state.idle = true;
+        let durable_below = state.durable_below;
+        state.cache.clear_durable(durable_below);
+        drop(state);
+        self.enqueue([Op::Idle]);
     }
 
     /// Rejects appends until a truncation or a reset is done, which the caller queues with the returned lock.
@@ -481,23 +470,18 @@ impl PartitionLog {
             let all_expired = state.last_has_records() && state.end_state.last_append_time < oldest_kept;
             (state.trim_point(bytes, oldest_kept), all_expired)
         };
-        // Older segments are deleted first: on a full disk, the new segment may need their space, and the trim entry
-        // would wait for the new segment.
+        // Older segments are deleted first: on a full disk, the new segment may need their space.
         if all_expired && trim_point.is_none() {
             self.roll();
         }
         trim_point
     }
 
-    /// Starts a new segment, which may use the reserve. Does nothing if the active segment is empty, if the log accepts
-    /// no appends now, or if the disk has no space for the new segment, because all later appends would wait for it.
+    /// Starts a new segment, which may use the reserve. Does nothing if the active segment is empty, or if the log
+    /// accepts no appends now.
     pub fn roll(&self) {
         let mut state = self.0.lock();
-        if state.last_is_empty() {
-            return;
-        }
-        let has_room = self.0.shared.fits(first_position(&state.end_state), 0);
-        if state.check_writable(has_room).is_ok() {
+        if !state.last_is_empty() && state.check_writable().is_ok() {
             let op = state.roll(&self.0);
             self.0.enqueue_changes(state, vec![op]);
         }
@@ -564,35 +548,6 @@ impl PartitionLog {
         let file = self.0.dir.clone();
         let first_index = self.first_index();
         self.0.report_damage(&Damage { file, position: 0, first_index, last_index: None, reason });
-    }
-
-    /// Whether the disk is full. Batches are then rejected, while reads continue. Entries that free space, such as
-    /// trims, are accepted as long as anything can be written.
-    #[must_use]
-    pub fn is_full(&self) -> bool {
-        self.0.lock().waits_for_space || !self.0.shared.has_room(1)
-    }
-
-    /// Whether queued entries wait for disk space. Until they are written, all appends are rejected.
-    #[must_use]
-    pub fn waits_for_space(&self) -> bool {
-        self.0.lock().waits_for_space
-    }
-
-    /// Whether a batch of this size would be accepted, if `earlier_bytes` were appended before it.
-    #[must_use]
-    pub fn has_room_for_batch(&self, bytes: usize, earlier_bytes: usize) -> bool {
-        !self.waits_for_space() && self.0.shared.has_room_after(earlier_bytes as u64, frame_len(bytes))
-    }
-
-    /// Whether a command of this size would be accepted now. A small one may use the reserve.
-    #[must_use]
-    pub fn has_room_for_command(&self, bytes: usize) -> bool {
-        if bytes <= RESERVE_COMMAND_BYTES_MAX {
-            !self.waits_for_space()
-        } else {
-            self.has_room_for_batch(bytes, 0)
-        }
     }
 
     /// Why the log accepts no more writes; `None` while it does.

@@ -252,7 +252,6 @@ impl Recovery<'_> {
             queued_bytes: 0,
             queued_entries: 0,
             truncating: false,
-            waits_for_space: false,
             stopped: None,
             damage: None,
             has_appended: false,

@@ -21,16 +21,12 @@ pub(crate) enum Op {
     Truncate { last_kept: Option<Index>, done: TruncateDone },
     /// Removes all entries and continues with `state`.
     Reset { state: EndState, done: TruncateDone },
-    /// The second step of a truncation or a reset.
-    Replace { replacement: Box<Replacement>, done: TruncateDone },
     /// Deletes segments that no longer belong to the log.
     DeleteSegments { segments: Vec<Arc<Segment>> },
     /// Saves the rebuilt index of a segment.
     SaveIndex { segment: Arc<Segment>, index: Arc<SparseIndex> },
     /// Writes a marker that all entries are durable, and closes the file.
     Idle,
-    /// Retries writes after the disk was full.
-    Retry,
     /// Saves the checkpoint of a clean shutdown, closes the file, and rejects all later operations.
     Close,
     /// Like `Close`, but without the checkpoint, because the log's directory is about to be moved or removed.
@@ -45,25 +41,6 @@ impl Op {
             _ => 0,
         }
     }
-}
-
-/// The segment with which a log continues after a truncation or a reset. Retries on a full disk use the same one, so
-/// that they replace the file that a failed attempt has left.
-pub(crate) struct Replacement {
-    pub(crate) segment: Arc<Segment>,
-    /// The state before the first entry of the segment.
-    pub(crate) state: EndState,
-    /// The segment before it; `None` if no segment is kept.
-    pub(crate) kept: Option<KeptSegment>,
-}
-
-/// The last segment that a truncation keeps. Some of its entries may be removed.
-pub(crate) struct KeptSegment {
-    pub(crate) segment: Arc<Segment>,
-    /// The position after the last entry that is kept.
-    pub(crate) end: u64,
-    /// The sparse index up to there.
-    pub(crate) sparse_index: Arc<SparseIndex>,
 }
 
 /// The state of a log in memory. Its lock is never held during I/O.
@@ -91,8 +68,6 @@ pub(crate) struct LogState {
     pub(crate) queued_entries: usize,
     /// Whether a truncation or a reset is queued.
     pub(crate) truncating: bool,
-    /// Whether queued entries wait for disk space.
-    pub(crate) waits_for_space: bool,
     pub(crate) stopped: Option<StopReason>,
     /// The first damage that was found.
     pub(crate) damage: Option<Damage>,
@@ -115,7 +90,7 @@ impl LogState {
 
     /// Why the log has failed, if it has. Only durable entries are served then.
     pub(crate) fn failed(&self) -> Option<StopReason> {
-        self.stopped.clone().filter(|reason| matches!(reason, StopReason::Failed(_)))
+        self.stopped.clone().filter(StopReason::is_failure)
     }
 
     /// Whether the last segment has no entries, including queued ones.
@@ -163,8 +138,7 @@ impl LogState {
     }
 
     /// Removes the first segments, if all their entries are trimmed, durable, committed and before `end`. Returns them.
-    /// This also works while a truncation or a reset waits for their disk space: a truncation only changes later
-    /// entries, and a reset removes all.
+    /// This also works during a truncation or a reset: a truncation only changes later entries, and a reset removes all.
     pub(crate) fn take_trimmed(&mut self, end: Index) -> Vec<Arc<Segment>> {
         if self.stopped.is_some() {
             return Vec::new();

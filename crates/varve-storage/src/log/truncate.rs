@@ -1,8 +1,8 @@
 //! Truncation and reset: a new segment supersedes the removed entries.
 
 use super::LogInner;
-use super::state::{KeptSegment, LogState, PreviousSegment, Replacement, new_slot};
-use super::writer::{LogWriter, WriteError};
+use super::state::{LogState, PreviousSegment, new_slot};
+use super::writer::LogWriter;
 use crate::frame::Salt;
 use crate::scan::{ReplayStart, ScanError, read_header, replay};
 use crate::segment::{Segment, Slot};
@@ -16,7 +16,9 @@ use varve_env::disk::DiskFile;
 use varve_types::{Index, Timestamp};
 
 /// The point at which the log continues in a new segment.
-struct Cut {
+pub(super) struct Cut {
+    /// The index of the first entry in the new segment.
+    from: Index,
     /// The state with which the log continues.
     state: EndState,
     /// The segment that will precede the new one. Its file may already be deleted.
@@ -27,34 +29,25 @@ struct Cut {
     reset: bool,
 }
 
+/// The last segment that a truncation keeps. Some of its entries may be removed.
+struct KeptSegment {
+    segment: Arc<Segment>,
+    /// The position after the last entry that is kept.
+    end: u64,
+    /// The sparse index up to there.
+    sparse_index: Arc<SparseIndex>,
+}
+
 impl LogInner {
-    /// Plans to remove all entries after `last_kept`. `None` if there are none. All earlier operations must be on disk.
-    pub(super) fn plan_truncation(
-        &self,
-        last_kept: Option<Index>,
-    ) -> Result<Option<Replacement>, TruncateError> {
+    /// The cut that removes all entries after `last_kept`. `None` if there are none. All earlier operations must be on
+    /// disk.
+    pub(super) fn plan_truncation(&self, last_kept: Option<Index>) -> Result<Option<Cut>, TruncateError> {
         let Some(from) = self.lock().first_removed(last_kept)? else { return Ok(None) };
-        match find_cut(self, from) {
-            Ok(cut) => Ok(Some(self.plan_replacement(from, cut))),
-            Err(error) => {
-                if let TruncateError::Damaged(damage) = &error {
-                    self.report_damage(damage);
-                }
-                Err(error)
-            }
+        let cut = find_cut(self, from);
+        if let Err(TruncateError::Damaged(damage)) = &cut {
+            self.report_damage(damage);
         }
-    }
-
-    /// Plans to remove all entries and to continue with `state`.
-    pub(super) fn plan_reset(&self, state: EndState) -> Replacement {
-        let from = state.next_index();
-        self.plan_replacement(from, Cut { state, previous: None, kept: None, reset: true })
-    }
-
-    fn plan_replacement(&self, from: Index, cut: Cut) -> Replacement {
-        let header = self.lock().next_header(self, cut.previous, &cut.state, from);
-        let segment = Arc::new(Segment::new(&self.dir, SegmentHeader { reset: cut.reset, ..header }));
-        Replacement { segment, state: cut.state, kept: cut.kept }
+        cut.map(Some)
     }
 }
 
@@ -78,33 +71,33 @@ impl LogState {
 }
 
 impl LogWriter {
-    /// Creates the planned segment, and removes those that it supersedes. The change takes effect when the segment gets
-    /// its name: until that is durable, a restart finds the old entries.
-    pub(super) fn replace(&mut self, log: &LogInner, replacement: &Replacement) -> Result<(), WriteError> {
-        let Replacement { segment, state: end_state, kept } = replacement;
-        self.continue_in(log, segment, end_state)?;
-        let header = segment.header.as_ref().expect("a planned segment has a header");
-        let next_index = header.first_index;
+    /// Creates the segment after a cut, and removes those that it supersedes. The change takes effect when the segment
+    /// gets its name: until that is durable, a restart finds the old entries.
+    pub(super) fn replace(&mut self, log: &LogInner, cut: Cut) -> Result<(), FileError> {
+        let Cut { from: next_index, state: end_state, previous, kept, reset } = cut;
+        let header = SegmentHeader { reset, ..log.lock().next_header(log, previous, &end_state, next_index) };
+        let segment = Arc::new(Segment::new(&log.dir, header));
+        self.continue_in(log, &segment, &end_state)?;
         // A reset also removes earlier entries.
         let removed_from = if header.reset { Index::new(0) } else { next_index };
         let mut state = log.lock();
         let superseded = state.segments.take_from(removed_from);
         let superseded: Vec<_> = superseded.into_iter().map(|slot| slot.segment).collect();
         // The kept segment may have been trimmed meanwhile.
-        if let Some(kept) = kept
+        if let Some(kept) = &kept
             && let Some(slot) = state.segments.find_mut(kept.segment.sequence)
         {
             slot.end = kept.end;
             slot.next_index = next_index;
             slot.sparse_index = Some(Arc::clone(&kept.sparse_index));
         }
-        state.segments.push(new_slot(segment, header));
+        state.segments.push(new_slot(&segment, &header));
         state.sparse_index = SparseIndex::default();
         state.cache.truncate(removed_from);
         if header.reset {
             state.log_start = header.base_offset;
         }
-        state.end_state = end_state.clone();
+        state.end_state = end_state;
         state.durable_below = next_index;
         // Failed deletions are retried when the log becomes idle.
         state.idle = false;
@@ -112,7 +105,7 @@ impl LogWriter {
         superseded.iter().for_each(|segment| segment.mark_dropped());
         if let Some(kept) = kept {
             log.shared.indexes.remove(kept.segment.key());
-            self.unsaved_indexes.push((Arc::clone(&kept.segment), Arc::clone(&kept.sparse_index)));
+            self.unsaved_indexes.push((kept.segment, kept.sparse_index));
         }
         self.schedule_delete(superseded);
         Ok(())
@@ -120,12 +113,17 @@ impl LogWriter {
 }
 
 impl Cut {
+    /// The cut that removes all entries, and continues with `state`.
+    pub(super) fn reset(state: EndState) -> Self {
+        Self { from: state.next_index(), state, previous: None, kept: None, reset: true }
+    }
+
     /// A cut after the last entry of `kept`, whose create times are at most `max_create_time`.
-    fn after(kept: KeptSegment, max_create_time: Option<Timestamp>, state: EndState) -> Self {
+    fn after(kept: KeptSegment, from: Index, max_create_time: Option<Timestamp>, state: EndState) -> Self {
         let sequence = kept.segment.sequence;
         let end = kept.end;
         let previous = Some(PreviousSegment { sequence, end, max_create_time });
-        Self { state, previous, kept: Some(kept), reset: false }
+        Self { from, state, previous, kept: Some(kept), reset: false }
     }
 }
 
@@ -144,19 +142,25 @@ fn find_cut(log: &LogInner, from: Index) -> Result<Cut, TruncateError> {
     if from > header.first_index {
         let (state, kept) = replay_until(log, slot, &header, from)?;
         let max_create_time = kept.sparse_index.max_create_time();
-        return Ok(Cut::after(kept, max_create_time, state));
+        return Ok(Cut::after(kept, from, max_create_time, state));
     }
     // The segment is removed completely. Its checkpoint is the new state.
     let state = state_at_start(log, slot, &header)?;
     let Some(before) = place.checked_sub(1) else {
         // The log no longer contains the previous segment, but its file may still exist. The new segment refers to it,
         // because the next start would otherwise find the file and report a missing segment.
-        return Ok(Cut { state, previous: PreviousSegment::of(&header), kept: None, reset: header.reset });
+        return Ok(Cut {
+            from,
+            state,
+            previous: PreviousSegment::of(&header),
+            kept: None,
+            reset: header.reset,
+        });
     };
     let slot = &segments.all()[before];
     let sparse_index = load_index(&log.shared, slot)?.index;
     let kept = KeptSegment { segment: Arc::clone(&slot.segment), end: slot.end, sparse_index };
-    Ok(Cut::after(kept, segments.max_create_time(before), state))
+    Ok(Cut::after(kept, from, segments.max_create_time(before), state))
 }
 
 /// The state before the first entry of a segment, from its checkpoint.

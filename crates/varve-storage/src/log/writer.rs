@@ -4,20 +4,21 @@
 //! the writer extends the file with zeros and syncs them. Syncing the group then commits no file metadata.
 
 use super::LogInner;
-use super::state::{Op, Replacement};
+use super::state::Op;
+use super::truncate::Cut;
 use crate::atomic_file::{AtomicFileKind, write_atomic};
 use crate::chain::TAIL_FILE;
-use crate::error::is_no_space;
 use crate::frame::{FRAME_HEADER_BYTES, FrameHeader, FrameKind, Salt, frame_len};
 use crate::segment::Segment;
 use crate::segment_file::{ShutdownCheckpoint, create_segment, delete_segment, write_index};
+use crate::space::Headroom;
 use crate::sparse_index::SparseIndex;
 use crate::tail_cache::memory_bytes;
 use crate::write_buffer::WriteBuffer;
 use crate::writer_queue::{Completion, reject_op};
-use crate::{AppendDone, AppendError, EndState, Entry, FileError, StopReason, TruncateDone, TruncateError};
+use crate::{AppendDone, AppendError, EndState, Entry, FileError, StopReason, TruncateError};
 use std::collections::VecDeque;
-use std::io::{self, IoSlice};
+use std::io::IoSlice;
 use std::sync::Arc;
 use std::time::Instant;
 use varve_env::disk::{DiskFile, OpenMode};
@@ -33,20 +34,6 @@ const GROWTH_BYTES_MAX: u64 = 1024 * 1024;
 const SPARE_BYTES_MAX: u64 = 2 * GROWTH_BYTES_MAX;
 /// The end of the zeros is a multiple of this.
 const BLOCK_BYTES: u64 = 4096;
-
-/// Why an operation was not completed.
-pub(super) enum WriteError {
-    /// The disk is full. The operation is kept and retried.
-    DiskFull,
-    /// A write or a sync failed. The content of the disk is unknown until the log is opened again.
-    Failed(FileError),
-}
-
-impl WriteError {
-    pub(super) fn of(error: FileError) -> Self {
-        if is_no_space(error.kind()) { Self::DiskFull } else { Self::Failed(error) }
-    }
-}
 
 /// An append that is being written.
 struct PendingAppend {
@@ -73,16 +60,12 @@ pub(crate) struct LogWriter {
     growth_threshold_bytes: u64,
     /// Whether [`LogWriter::grow_ahead`] must extend the file.
     needs_growth: bool,
-    /// Operations that were not executed yet, with their numbers (see [`Completion::op_number`]).
-    waiting: VecDeque<(u64, Op)>,
     /// Entries for the next write.
     collected: Vec<(PendingAppend, Vec<Entry>)>,
     /// Written entries that are not synced yet.
     unsynced: Vec<PendingAppend>,
     /// All entries below this index are written.
     written_below: Index,
-    /// Whether the first waiting operation, or the collected entries, need more disk space.
-    stalled: bool,
     /// Whether the last entry is followed by a marker that confirms it as durable.
     has_marker: bool,
     /// Sparse indexes to save.
@@ -111,11 +94,9 @@ impl LogWriter {
             growth_bytes: GROWTH_BYTES_MIN,
             growth_threshold_bytes: 0,
             needs_growth: false,
-            waiting: VecDeque::new(),
             collected: Vec::new(),
             unsynced: Vec::new(),
             written_below: Index::new(0),
-            stalled: false,
             has_marker: false,
             unsaved_indexes: Vec::new(),
             deleted_segments: VecDeque::new(),
@@ -148,41 +129,24 @@ impl LogWriter {
         self.file = None;
     }
 
-    /// Executes operations. Appended entries are written together, and [`LogWriter::sync`] makes them durable. On a
-    /// full disk, the operations wait for [`Op::Retry`].
+    /// Executes operations. Appended entries are written together, and [`LogWriter::sync`] makes them durable.
     pub(crate) fn write(&mut self, log: &LogInner, ops: Vec<(u64, Op)>, completed: &mut Vec<Completion>) {
-        let mut retries = false;
         for (op_number, op) in ops {
-            match op {
-                Op::Retry => retries = true,
-                op => self.waiting.push_back((op_number, op)),
+            if let Some(reason) = self.rejection(log, &op) {
+                reject_op(op_number, op, &reason, completed);
+            } else if let Err(error) = self.execute(log, op_number, op, completed) {
+                self.fail(log, error, completed);
             }
         }
-        if retries || !self.stalled {
-            self.execute_waiting(log, completed);
+        if let Err(error) = self.flush(log) {
+            self.fail(log, error, completed);
         }
-        if self.stalled {
-            self.delete_while_stalled();
-            // Nothing retries the writes of a closed log.
-            if log.lock().stopped.is_some() {
-                self.close_without_writing(log, completed);
-            }
-        }
-    }
-
-    /// Closes a log whose entries wait for free disk space. They will not be written, and their callers have no answer
-    /// yet.
-    fn close_without_writing(&mut self, log: &LogInner, completed: &mut Vec<Completion>) {
-        let no_space = io::ErrorKind::StorageFull.into();
-        self.close_error = Some(FileError::new("write", &self.segment.path, no_space));
-        self.reject_all(log, &StopReason::Closed, completed);
-        self.closed = true;
     }
 
     /// Syncs the written entries.
     pub(crate) fn sync(&mut self, log: &LogInner, completed: &mut Vec<Completion>) {
         if let Err(error) = self.sync_now(log, completed) {
-            self.handle_error(log, error, completed);
+            self.fail(log, error, completed);
         }
     }
 
@@ -211,22 +175,19 @@ impl LogWriter {
         let Some(file) = self.file.clone() else { return false };
         self.needs_growth = false;
         let zeros = self.zeros_after(self.allocated_end, log.segment_bytes());
-        if zeros == 0 || !log.shared.has_room(zeros as u64) {
+        if zeros == 0 || !log.shared.space.fits(zeros as u64, Headroom::Whole) {
             return false;
         }
-        let path = &self.segment.path;
-        let result = match file.write_all_at(&mut WriteBuffer::default().slices(zeros), self.allocated_end) {
-            Ok(()) => file.sync_data().map_err(|e| FileError::new("sync", path, e)),
-            // The zeros are optional.
-            Err(e) if is_no_space(e.kind()) => return true,
-            Err(e) => Err(FileError::new("write", path, e)),
-        };
-        match result {
+        let written = file.write_all_at(&mut WriteBuffer::default().slices(zeros), self.allocated_end);
+        match written.and_then(|()| file.sync_data()) {
             Ok(()) => {
                 self.allocated_end += zeros as u64;
                 self.plan_growth(log, zeros as u64);
             }
-            Err(error) => self.handle_error(log, WriteError::Failed(error), completed),
+            Err(error) => {
+                let error = FileError::new("extend", &self.segment.path, error);
+                self.fail(log, error, completed);
+            }
         }
         true
     }
@@ -240,43 +201,6 @@ impl LogWriter {
         Ok(())
     }
 
-    /// Deletes trimmed segments while the disk is full: a trim must not wait for the space that it frees. Keeps the
-    /// current segment, which must exist until the next one is created.
-    fn delete_while_stalled(&mut self) {
-        let sequence = self.segment.sequence;
-        let mut earlier = Vec::new();
-        for (_, op) in &mut self.waiting {
-            if let Op::DeleteSegments { segments } = op {
-                let count = segments.iter().take_while(|segment| segment.sequence < sequence).count();
-                earlier.extend(segments.drain(..count));
-            }
-        }
-        self.schedule_delete(earlier);
-    }
-
-    /// Executes the waiting operations until none is left or an error occurs.
-    fn execute_waiting(&mut self, log: &LogInner, completed: &mut Vec<Completion>) {
-        while let Some((op_number, op)) = self.waiting.pop_front() {
-            if let Some(reason) = self.rejection(log, &op) {
-                reject_op(op_number, op, &reason, completed);
-                continue;
-            }
-            if let Err(error) = self.write_files(log, &op, completed) {
-                // On a full disk, it is repeated.
-                self.waiting.push_front((op_number, op));
-                return self.handle_error(log, error, completed);
-            }
-            self.finish_op(log, op_number, op, completed);
-        }
-        if let Err(error) = self.flush(log) {
-            return self.handle_error(log, error, completed);
-        }
-        if std::mem::take(&mut self.stalled) {
-            tracing::info!(partition = %log.id, "the disk has space again: appends resume");
-            log.lock().waits_for_space = false;
-        }
-    }
-
     /// Why an operation must not be executed, if the log has failed or was closed. Closing is always possible.
     fn rejection(&self, log: &LogInner, op: &Op) -> Option<StopReason> {
         if matches!(op, Op::Close | Op::CloseWithoutCheckpoint) {
@@ -286,27 +210,14 @@ impl LogWriter {
         if failed.is_none() && self.closed { Some(StopReason::Closed) } else { failed }
     }
 
-    /// The part of an operation that writes files, and can fail. Appended entries are written later, together.
-    fn write_files(
+    /// Executes one operation. Appended entries are only collected.
+    fn execute(
         &mut self,
         log: &LogInner,
-        op: &Op,
+        op_number: u64,
+        op: Op,
         completed: &mut Vec<Completion>,
-    ) -> Result<(), WriteError> {
-        match op {
-            Op::Append { .. } | Op::DeleteSegments { .. } | Op::SaveIndex { .. } | Op::Retry => Ok(()),
-            Op::Roll { segment, state } => self.roll(log, segment, state, completed),
-            Op::Truncate { .. } | Op::Reset { .. } | Op::CloseWithoutCheckpoint => {
-                self.flush_and_sync(log, completed)
-            }
-            Op::Replace { replacement, .. } => self.replace(log, replacement),
-            Op::Idle => self.go_idle(log, completed),
-            Op::Close => self.close(log, completed),
-        }
-    }
-
-    /// The part of an operation after [`LogWriter::write_files`], which cannot fail.
-    fn finish_op(&mut self, log: &LogInner, op_number: u64, op: Op, completed: &mut Vec<Completion>) {
+    ) -> Result<(), FileError> {
         match op {
             Op::Append { entries, position, done } => {
                 debug_assert_eq!(position, self.end_of_collected(), "readers expect the entries elsewhere");
@@ -314,26 +225,47 @@ impl LogWriter {
                 let pending = PendingAppend { op_number, entry_count: entries.len(), memory_bytes, done };
                 self.collected.push((pending, entries));
             }
-            Op::Truncate { last_kept, done } => match log.plan_truncation(last_kept) {
-                Ok(Some(replacement)) => self.replace_next(op_number, replacement, done),
-                Ok(None) => complete_truncation(log, op_number, done, Ok(()), completed),
-                Err(error) => complete_truncation(log, op_number, done, Err(error), completed),
-            },
-            Op::Reset { state, done } => self.replace_next(op_number, log.plan_reset(state), done),
-            Op::Replace { done, .. } => complete_truncation(log, op_number, done, Ok(()), completed),
+            Op::Roll { segment, state } => self.roll(log, &segment, &state, completed)?,
+            Op::Truncate { last_kept, done } => {
+                let result = self.truncate(log, || log.plan_truncation(last_kept), completed);
+                log.lock().truncating = false;
+                completed.push(Completion::truncation(op_number, done, result));
+            }
+            Op::Reset { state, done } => {
+                let result = self.truncate(log, || Ok(Some(Cut::reset(state))), completed);
+                log.lock().truncating = false;
+                completed.push(Completion::truncation(op_number, done, result));
+            }
             Op::DeleteSegments { segments } => self.schedule_delete(segments),
             Op::SaveIndex { segment, index } => self.unsaved_indexes.push((segment, index)),
-            Op::Close | Op::CloseWithoutCheckpoint => {
+            Op::Idle => self.go_idle(log, completed)?,
+            Op::Close => {
+                self.close(log, completed)?;
                 self.file = None;
                 self.closed = true;
             }
-            Op::Roll { .. } | Op::Idle | Op::Retry => {}
+            Op::CloseWithoutCheckpoint => {
+                self.flush_and_sync(log, completed)?;
+                self.file = None;
+                self.closed = true;
+            }
         }
+        Ok(())
     }
 
-    /// Makes [`Op::Replace`] the next operation.
-    fn replace_next(&mut self, op_number: u64, replacement: Replacement, done: TruncateDone) {
-        self.waiting.push_front((op_number, Op::Replace { replacement: Box::new(replacement), done }));
+    /// Makes all entries durable, and then continues the log at the cut that `plan` returns. A failed write stops the
+    /// log.
+    fn truncate(
+        &mut self,
+        log: &LogInner,
+        plan: impl FnOnce() -> Result<Option<Cut>, TruncateError>,
+        completed: &mut Vec<Completion>,
+    ) -> Result<(), TruncateError> {
+        if let Err(error) = self.flush_and_sync(log, completed) {
+            return Err(TruncateError::Stopped(self.fail(log, error, completed)));
+        }
+        let Some(cut) = plan()? else { return Ok(()) };
+        self.replace(log, cut).map_err(|error| TruncateError::Stopped(self.fail(log, error, completed)))
     }
 
     /// The position after the collected entries.
@@ -342,20 +274,20 @@ impl LogWriter {
         self.position + entries.map(|entry| frame_len(entry.body.len())).sum::<u64>()
     }
 
-    fn flush_and_sync(&mut self, log: &LogInner, completed: &mut Vec<Completion>) -> Result<(), WriteError> {
+    fn flush_and_sync(&mut self, log: &LogInner, completed: &mut Vec<Completion>) -> Result<(), FileError> {
         self.flush(log)?;
         self.sync_now(log, completed)
     }
 
     /// Writes the collected entries with one call.
-    fn flush(&mut self, log: &LogInner) -> Result<(), WriteError> {
+    fn flush(&mut self, log: &LogInner) -> Result<(), FileError> {
         let Some(last) = self.collected.iter().rev().find_map(|(_, entries)| entries.last()) else {
             // There may be appends without entries, which wait until all earlier entries are durable.
             self.unsynced.extend(self.collected.drain(..).map(|(pending, _)| pending));
             return Ok(());
         };
         let written_below = last.log_id.index.next();
-        let file = self.file(log).map_err(WriteError::Failed)?;
+        let file = self.file(log)?;
         let salt = self.segment.salt().expect("a damaged segment is not written to");
         let durable_below = log.lock().durable_below;
         self.buffer.clear();
@@ -369,19 +301,13 @@ impl LogWriter {
         if is_small && end > self.allocated_end {
             zeros = self.zeros_after(end, log.segment_bytes());
             // Do not use the last free space for zeros.
-            if !log.shared.has_room(zeros as u64) {
+            if !log.shared.space.fits(zeros as u64, Headroom::Whole) {
                 zeros = 0;
             }
         }
         let written = file.write_all_at(&mut self.buffer.slices(zeros), self.position);
         self.buffer.clear();
-        if let Err(error) = written {
-            if is_no_space(error.kind()) {
-                // The part that was written would use up the reserve.
-                drop(file.set_len(self.allocated_end));
-            }
-            return Err(WriteError::of(FileError::new("write", &self.segment.path, error)));
-        }
+        written.map_err(|e| FileError::new("write", &self.segment.path, e))?;
         if zeros > 0 {
             self.plan_growth(log, zeros as u64);
         }
@@ -397,8 +323,8 @@ impl LogWriter {
     /// Records that zeros were written, and plans when to write the next ones. The threshold is random, so that the
     /// replicas, which write the same entries, extend their files at different ones.
     fn plan_growth(&mut self, log: &LogInner, zeros: u64) {
-        log.shared.add_accepted(zeros);
-        log.shared.add_written(zeros);
+        log.shared.space.add_accepted(zeros);
+        log.shared.space.add_written(zeros);
         self.growth_bytes = (self.growth_bytes * 2).min(GROWTH_BYTES_MAX);
         self.growth_threshold_bytes = zeros / 8 + log.shared.entropy.below(zeros / 2);
     }
@@ -410,17 +336,15 @@ impl LogWriter {
     }
 
     /// Syncs the written entries and completes their appends.
-    fn sync_now(&mut self, log: &LogInner, completed: &mut Vec<Completion>) -> Result<(), WriteError> {
+    fn sync_now(&mut self, log: &LogInner, completed: &mut Vec<Completion>) -> Result<(), FileError> {
         if self.unsynced.is_empty() {
             return Ok(());
         }
         let entry_count: usize = self.unsynced.iter().map(|pending| pending.entry_count).sum();
         if entry_count > 0 {
-            let file = self.file(log).map_err(WriteError::Failed)?;
+            let file = self.file(log)?;
             let since = Instant::now();
-            // A failed sync must not be retried, so a full disk is a permanent failure here.
-            let synced = file.sync_data();
-            synced.map_err(|e| WriteError::Failed(FileError::new("sync", &self.segment.path, e)))?;
+            file.sync_data().map_err(|e| FileError::new("sync", &self.segment.path, e))?;
             log.shared.sync_duration.record(since.elapsed().as_secs_f64(), &[]);
             log.shared.sync_entries.record(entry_count as f64, &[]);
         }
@@ -429,7 +353,7 @@ impl LogWriter {
         for pending in &self.unsynced {
             state.queued_entries -= pending.entry_count;
             state.queued_bytes -= pending.memory_bytes;
-            log.shared.add_written(pending.memory_bytes as u64);
+            log.shared.space.add_written(pending.memory_bytes as u64);
         }
         let durable_below = state.durable_below;
         // If the owner reports no commits, durable entries count as committed.
@@ -450,7 +374,7 @@ impl LogWriter {
         segment: &Arc<Segment>,
         state: &EndState,
         completed: &mut Vec<Completion>,
-    ) -> Result<(), WriteError> {
+    ) -> Result<(), FileError> {
         // Recovery relies on all segments but the last being completely durable.
         self.flush_and_sync(log, completed)?;
         self.return_spare_blocks(log)?;
@@ -473,10 +397,10 @@ impl LogWriter {
         log: &LogInner,
         segment: &Arc<Segment>,
         state: &EndState,
-    ) -> Result<(), WriteError> {
+    ) -> Result<(), FileError> {
         let header = segment.header.as_ref().expect("a planned segment has a header");
-        let created = create_segment(&log.shared, &segment.path, header, state, log.segment_bytes());
-        let (file, len_bytes) = created.map_err(WriteError::of)?;
+        let (file, len_bytes) =
+            create_segment(&log.shared, &segment.path, header, state, log.segment_bytes())?;
         log.shared.files.insert(segment.key(), Arc::clone(&file));
         self.segment = Arc::clone(segment);
         self.file = Some(file);
@@ -492,9 +416,9 @@ impl LogWriter {
     }
 
     /// Removes the allocated blocks after the last entry if they exceed [`SPARE_BYTES_MAX`].
-    fn return_spare_blocks(&mut self, log: &LogInner) -> Result<(), WriteError> {
+    fn return_spare_blocks(&mut self, log: &LogInner) -> Result<(), FileError> {
         if self.allocated_end > self.position + SPARE_BYTES_MAX {
-            self.shorten_file(log).map_err(WriteError::of)?;
+            self.shorten_file(log)?;
         }
         Ok(())
     }
@@ -514,7 +438,7 @@ impl LogWriter {
     }
 
     /// Writes a marker that all entries are durable, so that later damage at the end is detected, and closes the file.
-    fn go_idle(&mut self, log: &LogInner, completed: &mut Vec<Completion>) -> Result<(), WriteError> {
+    fn go_idle(&mut self, log: &LogInner, completed: &mut Vec<Completion>) -> Result<(), FileError> {
         self.flush_and_sync(log, completed)?;
         self.write_marker(log)?;
         // After retention has deleted all records, there may be no new ones for long.
@@ -531,7 +455,7 @@ impl LogWriter {
     }
 
     /// Writes a marker after the last entry, without a sync. The next entry overwrites it.
-    fn write_marker(&mut self, log: &LogInner) -> Result<(), WriteError> {
+    fn write_marker(&mut self, log: &LogInner) -> Result<(), FileError> {
         let Ok(header) = &self.segment.header else { return Ok(()) };
         if self.has_marker || self.position == header.first_position {
             return Ok(());
@@ -551,21 +475,16 @@ impl LogWriter {
                 durable_below: state.durable_below,
             }
         };
-        let file = self.file(log).map_err(WriteError::Failed)?;
-        match file.write_all_at(&mut [IoSlice::new(&frame.encode(salt))], self.position) {
-            Ok(()) => {
-                self.has_marker = true;
-                self.allocated_end = self.allocated_end.max(self.position + FRAME_HEADER_BYTES as u64);
-                Ok(())
-            }
-            // The marker is optional.
-            Err(e) if is_no_space(e.kind()) => Ok(()),
-            Err(e) => Err(WriteError::Failed(FileError::new("write", &self.segment.path, e))),
-        }
+        let file = self.file(log)?;
+        let written = file.write_all_at(&mut [IoSlice::new(&frame.encode(salt))], self.position);
+        written.map_err(|e| FileError::new("write", &self.segment.path, e))?;
+        self.has_marker = true;
+        self.allocated_end = self.allocated_end.max(self.position + FRAME_HEADER_BYTES as u64);
+        Ok(())
     }
 
     /// Writes and syncs all entries, and marks the log as cleanly shut down.
-    fn close(&mut self, log: &LogInner, completed: &mut Vec<Completion>) -> Result<(), WriteError> {
+    fn close(&mut self, log: &LogInner, completed: &mut Vec<Completion>) -> Result<(), FileError> {
         {
             let state = log.lock();
             // After a failure, the state in memory contains entries that may be missing on disk: the next start must
@@ -588,11 +507,8 @@ impl LogWriter {
         };
         let Ok(header) = self.segment.header else { return Ok(()) };
         let file = self.file(log)?;
-        // Remove the zeros, which the next start would have to search. On a full disk they are kept, because the next
-        // start can still write to these blocks.
-        if !log.shared.is_low_on_space() {
-            self.shorten_file(log)?;
-        }
+        // Remove the zeros, which the next start would have to search.
+        self.shorten_file(log)?;
         file.sync_data().map_err(|e| FileError::new("sync", &self.segment.path, e))?;
         let checkpoint = ShutdownCheckpoint {
             sequence: header.sequence,
@@ -618,33 +534,16 @@ impl LogWriter {
         Ok(file)
     }
 
-    fn handle_error(&mut self, log: &LogInner, error: WriteError, completed: &mut Vec<Completion>) {
-        match error {
-            // Removing pooled files may have freed enough space.
-            WriteError::DiskFull if log.shared.pool.shrink(0) => self.execute_waiting(log, completed),
-            WriteError::DiskFull => {
-                log.shared.set_full();
-                if !self.stalled {
-                    tracing::warn!(partition = %log.id, "the disk is full: appends wait for free space");
-                }
-                self.stalled = true;
-                log.lock().waits_for_space = true;
-            }
-            WriteError::Failed(error) => {
-                let reason = log.shared.fail(&error);
-                self.close_error = Some(error);
-                self.reject_all(log, &reason, completed);
-            }
-        }
-    }
-
-    /// Completes all pending operations with the error that stopped the log.
-    fn reject_all(&mut self, log: &LogInner, reason: &StopReason, completed: &mut Vec<Completion>) {
+    /// Stops the log after a write or a sync has failed, and completes the pending appends with the reason. The content
+    /// of the disk is unknown until the log is opened again.
+    fn fail(&mut self, log: &LogInner, error: FileError, completed: &mut Vec<Completion>) -> StopReason {
+        let reason = log.shared.fail(&error);
+        self.close_error = Some(error);
         {
             let mut state = log.lock();
             state.stopped = Some(reason.clone());
             state.truncating = false;
-            log.shared.add_written(state.queued_bytes as u64);
+            log.shared.space.add_written(state.queued_bytes as u64);
             state.queued_bytes = 0;
             state.queued_entries = 0;
         }
@@ -654,24 +553,9 @@ impl LogWriter {
             completed
                 .extend(pending.done.map(|done| Completion::append(pending.op_number, done, Err(error))));
         }
-        for (op_number, op) in std::mem::take(&mut self.waiting) {
-            reject_op(op_number, op, reason, completed);
-        }
-        self.stalled = false;
         self.file = None;
+        reason
     }
-}
-
-/// Ends a truncation or a reset: the log accepts appends again.
-fn complete_truncation(
-    log: &LogInner,
-    op_number: u64,
-    done: TruncateDone,
-    result: Result<(), TruncateError>,
-    completed: &mut Vec<Completion>,
-) {
-    log.lock().truncating = false;
-    completed.push(Completion::truncation(op_number, done, result));
 }
 
 fn save_index(log: &LogInner, segment: &Segment, index: &Arc<SparseIndex>) -> Result<(), FileError> {

@@ -288,14 +288,12 @@ fn the_last_segment_is_completed_once_all_its_records_are_trimmed() {
     assert_eq!(log.segments().len(), 1, "a record is left");
     log.set_log_start(Offset::new(3));
     assert!(log.has_trimmed_segments());
-    // The new segment may use the whole reserve. If it did not fit, the log would accept no appends.
-    for (free_bytes, segments) in [(1_000, 1), (100_000, 2)] {
-        world.disk.set_free_bytes(Some(free_bytes));
-        storage.tick();
-        world.run();
-        log.roll_trimmed();
-        assert_eq!(log.segments().len(), segments);
-    }
+    // The new segment may use the whole reserve.
+    world.disk.set_free_bytes(Some(100_000));
+    storage.tick();
+    world.run();
+    log.roll_trimmed();
+    assert_eq!(log.segments().len(), 2);
     log.purge(Index::new(2));
     world.run();
     assert_eq!((log.first_index(), world.files(".log").len()), (Index::new(3), 1));

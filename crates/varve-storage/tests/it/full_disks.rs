@@ -2,232 +2,60 @@
 
 use crate::harness::*;
 use crate::power_cuts::MODES;
-use std::io::ErrorKind;
-use std::sync::{Arc, Mutex};
-use varve_env::disk::{CrashMode, OpKind};
+use varve_env::disk::CrashMode;
 use varve_storage::{
-    AppendError, EndState, Entry, OpenError, PartitionLog, Retention, SEGMENT_BYTES_MIN, StopReason, Storage,
+    AppendError, Entry, OpenError, PartitionLog, Retention, SEGMENT_BYTES_MIN, StopReason, Storage,
 };
-use varve_types::{Index, Offset, Timestamp};
+use varve_types::{Index, Offset, PartitionId, Timestamp};
 
-#[test]
-fn appends_wait_on_a_full_disk_and_resume() {
-    let mut world = World::new(2);
-    world.config.segment_bytes = 1 << 20;
-    let (storage, log) = world.open_log();
-    append(&world, &log, vec![sized(0, 1, 1000)]);
-    world.disk.set_capacity(Some(world.used_bytes() + 10_000));
-    let acks =
-        [submit(&log, vec![sized(1, 1, 1000)]).unwrap(), submit(&log, vec![sized(2, 1, 90_000)]).unwrap()];
-    world.run();
-    assert!(acks.iter().all(|ack| take(ack).is_none()), "the appends are neither acknowledged nor rejected");
-    assert!(log.is_full());
-    assert!(matches!(submit(&log, vec![entry(3, 1)]), Err(AppendError::DiskFull)));
-    assert_eq!(log.read(Offset::new(0), Offset::new(1), 1).unwrap().len(), 1);
+const MIB: u64 = 1024 * 1024;
+
+/// Leaves this much of the disk free, and lets the storage measure it.
+fn leave_free(world: &World, storage: &Storage, bytes: u64) {
+    world.disk.set_free_bytes(Some(bytes));
     storage.tick();
     world.run();
-    assert!(log.is_full());
-    world.disk.set_capacity(None);
-    storage.tick();
-    world.run();
-    assert!(acks.iter().all(|ack| matches!(take(ack), Some(Ok(())))));
-    assert!(!log.is_full());
-    append(&world, &log, vec![entry(3, 1)]);
-    let expected = all_entries(&log);
-    assert_eq!(expected.len(), 4);
-    world.crash(CrashMode::SyncedOnly, Some(storage), Some(log));
-    let (_storage, log) = world.open_log();
-    assert_eq!(all_entries(&log), expected);
 }
 
 #[test]
-fn callbacks_keep_their_order_after_a_full_disk() {
-    const APPENDS: u64 = 12;
-    let world = World::new(5);
-    let (storage, log) = world.open_log();
-    world.disk.set_capacity(Some(world.used_bytes()));
-    let order: Arc<Mutex<Vec<u64>>> = Arc::default();
-    // More than the writer takes out of its queue at once.
-    for index in 0..APPENDS {
-        let order = Arc::clone(&order);
-        let done = Box::new(move |result: Result<(), AppendError>| {
-            result.unwrap();
-            order.lock().unwrap().push(index);
-        });
-        log.append(vec![sized(index, 1, 1_000_000)], done).unwrap();
-    }
-    world.run();
-    assert!(order.lock().unwrap().is_empty(), "the appends wait for space");
-    world.disk.set_capacity(None);
-    storage.tick();
-    world.run();
-    assert_eq!(*order.lock().unwrap(), (0..APPENDS).collect::<Vec<_>>());
-}
-
-#[test]
-fn a_partition_can_be_closed_or_removed_on_a_full_disk() {
-    // A second entry needs a new segment.
-    for entries in 1..=2 {
-        for has_tried in [false, true] {
-            close_on_full_disk(entries, has_tried, false);
-            close_on_full_disk(entries, has_tried, true);
-        }
-    }
-}
-
-/// Closes or removes a partition whose entries wait for space. If `has_tried` is set, it has tried to write them
-/// before.
-fn close_on_full_disk(entries: u64, has_tried: bool, remove: bool) {
-    let world = World::new(6);
-    let (storage, old) = world.open_log();
-    world.disk.set_capacity(Some(world.used_bytes()));
-    let acks: Vec<_> =
-        (0..entries).map(|index| submit(&old, vec![sized(index, 1, 100_000)]).unwrap()).collect();
-    if has_tried {
-        world.run();
-        assert!(old.is_full());
-    }
-    if remove {
-        storage.remove_partition(PARTITION).unwrap();
-    } else {
-        assert!(matches!(storage.close_partition(PARTITION), Err(OpenError::File(_))));
-    }
-    for ack in &acks {
-        let answer = take(ack);
-        assert!(matches!(answer, Some(Err(AppendError::Stopped(StopReason::Closed)))), "{answer:?}");
-    }
-    assert_eq!(storage.stopped(), None, "other partitions continue");
-    world.disk.set_capacity(None);
-    storage.tick();
-    world.run();
-    let log = if remove {
-        storage.create_partition(PARTITION, world.config.clone()).unwrap()
-    } else {
-        storage.open_partition(PARTITION, world.config.clone()).unwrap()
-    };
-    assert_eq!(log.damage(), None);
-    append(&world, &log, vec![entry(0, 1)]);
-}
-
-#[test]
-fn waiting_appends_are_answered_when_the_storage_is_dropped() {
-    for has_tried in [false, true] {
-        let world = World::new(17);
-        let (storage, log) = world.open_log();
-        world.disk.set_capacity(Some(world.used_bytes()));
-        let acks = [0, 1].map(|index| submit(&log, vec![sized(index, 1, 100_000)]).unwrap());
-        if has_tried {
-            world.run();
-            assert!(log.is_full());
-        }
-        drop(storage);
-        world.run();
-        for ack in &acks {
-            let answer = take(ack);
-            assert!(matches!(answer, Some(Err(AppendError::Stopped(StopReason::Closed)))), "{answer:?}");
-        }
-    }
-}
-
-#[test]
-fn a_truncation_that_is_retried_leaves_no_extra_segment() {
-    let mut world = World::new(18);
-    let (storage, log) = world.open_log();
-    for index in 0..10 {
-        append(&world, &log, vec![sized(index, 1, 20_000)]);
-    }
-    // The new segment has its name, but it is not durable.
-    world.disk.fail_nth(OpKind::SyncDir, 0, ErrorKind::StorageFull);
-    let (done, ack) = callback();
-    log.truncate_after(Some(Index::new(4)), done);
-    world.run();
-    assert!(take(&ack).is_none(), "the truncation waits for space");
-    storage.tick();
-    world.run();
-    assert!(matches!(take(&ack), Some(Ok(()))));
-    assert_eq!(world.files(".log").len(), log.segments().len());
-    for index in 5..20 {
-        append(&world, &log, vec![batch_of_term_2(index)]);
-    }
-    log.set_committed(Index::new(19));
-    delete_before(&log, Offset::new(20));
-    world.run();
-    world.crash(CrashMode::SyncedOnly, Some(storage), Some(log));
-    let (_storage, log) = world.open_log();
-    assert_eq!((log.damage(), log.last_log_id()), (None, Some(id(2, 19))));
-}
-
-#[test]
-fn a_full_disk_during_a_roll_loses_nothing() {
-    for room in (0..40_000).step_by(1_500) {
-        let mut world = World::new(3);
-        let (storage, log) = world.open_log();
-        append(&world, &log, vec![sized(0, 1, 30_000)]);
-        world.disk.set_capacity(Some(world.used_bytes() + room));
-        let mut acks = Vec::new();
-        for index in 1..6 {
-            match submit(&log, vec![sized(index, 1, 30_000)]) {
-                Ok(answer) => acks.push(answer),
-                Err(error) => assert!(matches!(error, AppendError::DiskFull), "{error}"),
-            }
-            world.run();
-        }
-        world.disk.set_capacity(None);
-        storage.tick();
-        world.run();
-        assert!(acks.iter().all(|ack| matches!(take(ack), Some(Ok(())))), "room {room}");
-        let expected = all_entries(&log);
-        assert_eq!(expected.len(), 1 + acks.len());
-        world.crash(CrashMode::SyncedOnly, Some(storage), Some(log));
-        let (_storage, log) = world.open_log();
-        assert_eq!((log.damage(), all_entries(&log)), (None, expected));
-    }
-}
-
-#[test]
-fn batches_are_rejected_below_the_reserve() {
+fn the_reserve_of_a_small_disk_is_a_twentieth() {
     let world = World::new(4);
     let (storage, log) = world.open_log();
-    append(&world, &log, vec![entry(0, 1)]);
-    let used = world.used_bytes();
-    // 4 % of the disk are free, and the reserve is 5 %.
-    world.disk.set_capacity(Some(used * 100 / 96));
-    storage.tick();
-    world.run();
-    assert!(matches!(submit(&log, vec![entry(1, 1)]), Err(AppendError::DiskFull)));
-    world.disk.set_capacity(Some(used * 2));
-    storage.tick();
-    world.run();
-    append(&world, &log, vec![entry(1, 1)]);
+    for (free_percent, is_full) in [(4, true), (6, false)] {
+        world.disk.set_capacity(Some(world.used_bytes() * 100 / (100 - free_percent)));
+        storage.tick();
+        world.run();
+        assert_eq!(log.is_full(), is_full, "{free_percent} % are free");
+    }
 }
 
 #[test]
-fn accepted_entries_may_use_half_of_the_reserve() {
-    const MIB: u64 = 1024 * 1024;
-    let mut world = World::new(31);
-    world.storage_config.reserve_bytes = 2 * MIB;
+fn each_kind_of_entry_leaves_its_part_of_the_reserve() {
+    let world = World::new(31);
     let (storage, log) = world.open_log();
-    let leave_free = |bytes: u64| {
-        world.disk.set_free_bytes(Some(bytes));
-        storage.tick();
-        world.run();
-    };
-    leave_free(3 * MIB);
-    assert!(!log.is_full());
+    let controller = storage.create_partition(PartitionId::CONTROLLER, world.config.clone()).unwrap();
+    let is_rejected = |entry| matches!(submit(&log, vec![entry]), Err(AppendError::DiskFull));
+    leave_free(&world, &storage, 65 * MIB);
+    assert!(!log.is_full() && log.has_room_for_batch(100, 0));
+    assert!(!log.has_room_for_batch(100, 2 * MIB as usize), "earlier batches fill the disk");
+
+    leave_free(&world, &storage, 33 * MIB);
+    assert!(log.is_full() && !log.has_room_for_batch(100, 0));
     append(&world, &log, vec![entry(0, 1)]);
-    leave_free(MIB * 3 / 2);
-    assert!(log.is_full());
-    let refused = log.append(vec![entry(1, 1)], Box::new(|_| {}));
-    assert!(matches!(refused, Err(AppendError::DiskFull)));
-    log.append_accepted(vec![entry(1, 1)], Box::new(|result| result.unwrap())).unwrap();
-    world.run();
-    leave_free(MIB / 2);
-    let refused = log.append_accepted(vec![entry(2, 1)], Box::new(|_| {}));
-    assert!(matches!(refused, Err(AppendError::DiskFull)));
-    append(&world, &log, vec![Entry::trim(id(1, 2), time(2), Offset::new(1))]);
-    leave_free(3 * MIB);
+
+    leave_free(&world, &storage, 17 * MIB);
+    assert!(is_rejected(entry(1, 1)));
+    append(&world, &log, vec![command(1, 1, b"commit")]);
+
+    leave_free(&world, &storage, MIB);
+    assert!(!log.has_room_for_command(6) && is_rejected(command(1, 2, b"commit")));
+    append(&world, &controller, vec![command(1, 0, b"retention")]);
+    append(&world, &log, vec![blank(2), Entry::trim(id(1, 3), time(3), Offset::new(1))]);
+    assert!(save_vote(&world, &storage, 2));
+
+    leave_free(&world, &storage, 65 * MIB);
     assert!(!log.is_full());
-    append(&world, &log, vec![entry(3, 1)]);
+    append(&world, &log, vec![entry(4, 1)]);
 }
 
 /// Another replica only takes over the leadership if the disk counts as full.
@@ -235,82 +63,26 @@ fn accepted_entries_may_use_half_of_the_reserve() {
 fn a_disk_that_rejects_a_large_batch_counts_as_full() {
     let world = World::new(20);
     let (storage, log) = world.open_log();
+    fill(&world, &storage, &log, 150_000);
+    assert!(log.is_full());
+}
+
+/// Fills a disk of 10 MB with batches of this size, as a leader does. Returns their number.
+fn fill(world: &World, storage: &Storage, log: &PartitionLog, value_bytes: usize) -> u64 {
     world.disk.set_capacity(Some(10_000_000));
-    for index in 0..100 {
+    for index in 0..1000 {
         storage.tick();
         world.run();
-        match submit(&log, vec![sized(index, 1, 150_000)]) {
-            Ok(ack) => {
-                world.run();
-                assert!(matches!(take(&ack), Some(Ok(()))), "an accepted batch does not wait for space");
-            }
-            Err(error) => {
-                assert!(matches!(error, AppendError::DiskFull), "{error}");
-                assert!(log.is_full());
-                return;
-            }
+        let entry = sized(index, 1, value_bytes);
+        if !log.has_room_for_batch(entry.body.len(), 0) {
+            return index;
         }
+        append(world, log, vec![entry]);
     }
     panic!("the disk never becomes full");
 }
 
-/// Fills a disk of 10 MB with batches until they are rejected. Returns the number of accepted batches.
-fn fill(world: &World, storage: &Storage, log: &PartitionLog) -> u64 {
-    world.disk.set_capacity(Some(10_000_000));
-    storage.tick();
-    world.run();
-    let mut refusals = 0;
-    let mut index = 0;
-    while refusals < 12 {
-        match submit(log, vec![sized(index, 1, 20_000)]) {
-            Ok(ack) => {
-                world.run();
-                assert!(matches!(take(&ack), Some(Ok(()))), "an accepted batch does not wait for space");
-                index += 1;
-            }
-            Err(error) => {
-                assert!(matches!(error, AppendError::DiskFull), "{error}");
-                // Another check may find more space than was counted.
-                storage.tick();
-                world.run();
-                refusals += 1;
-            }
-        }
-        assert!(index < 1000, "the disk never becomes full");
-    }
-    index
-}
-
-#[test]
-fn entries_that_do_not_fit_use_no_space() {
-    for seed in 0..20 {
-        let world = World::new(seed);
-        let (_storage, log) = world.open_log();
-        append(&world, &log, vec![entry(0, 1)]);
-        let used = world.used_bytes();
-        world.disk.set_capacity(Some(used + 20_000));
-        // A part of the entry is written before the disk is full.
-        world.disk.set_short_io(true);
-        let ack = submit(&log, vec![sized(1, 1, 50_000)]).unwrap();
-        world.run();
-        assert!(log.is_full() && take(&ack).is_none());
-        assert_eq!(world.used_bytes(), used, "seed {seed}");
-    }
-}
-
-#[test]
-fn a_segment_that_does_not_fit_uses_no_space() {
-    let world = World::new(19);
-    let (_storage, log) = world.open_log();
-    append(&world, &log, vec![entry(0, 1)]);
-    world.disk.set_free_bytes(Some(1000));
-    log.roll();
-    world.run();
-    assert!(log.is_full());
-    assert!(world.files(".tmp").is_empty(), "{:?}", world.files(".tmp"));
-}
-
-/// If accepted entries did not fit, all logs would wait for space, and no trim could free it.
+/// If accepted entries did not fit, the storage would stop.
 #[test]
 fn space_for_queued_entries_is_not_given_to_others() {
     const LARGE: usize = 1_000_000;
@@ -341,11 +113,7 @@ fn space_for_queued_entries_is_not_given_to_others() {
             storage.tick();
         }
         world.run();
-        assert_eq!(
-            log.durable_index(),
-            log.last_log_id().map(|last| last.index),
-            "no accepted entry waits for space"
-        );
+        assert_eq!(log.durable_index(), log.last_log_id().map(|last| last.index), "all accepted entries fit");
     }
 }
 
@@ -355,13 +123,8 @@ fn a_trim_frees_a_full_disk_and_a_restart_finds_it() {
         let mut world = World::new(12);
         world.storage_config.pool_bytes_max = 1 << 30;
         let (storage, log) = world.open_log();
-        let mut next = fill(&world, &storage, &log);
+        let next = fill(&world, &storage, &log, 20_000);
         assert!(world.used_bytes() <= 9_600_000, "the reserve remains free");
-        // Entries for elections and small commands are accepted.
-        append(&world, &log, vec![blank(next), command(1, next + 1, &[1; 60_000])]);
-        let large = command(1, next + 2, &[1; 100_000]);
-        assert!(matches!(submit(&log, vec![large]), Err(AppendError::DiskFull)));
-        next += 2;
         if stop_cleanly {
             world.close(storage, log);
         } else {
@@ -370,7 +133,6 @@ fn a_trim_frees_a_full_disk_and_a_restart_finds_it() {
         let (storage, log) = world.open_log();
         assert!(save_vote(&world, &storage, 2));
         append(&world, &log, vec![Entry::blank(id(2, next), time(next))]);
-        assert!(matches!(submit(&log, vec![batch_of_term_2(next + 1)]), Err(AppendError::DiskFull)));
         let start = log.next_offset();
         append(&world, &log, vec![Entry::trim(id(2, next + 1), time(next + 1), start)]);
         log.set_committed(Index::new(next + 1));
@@ -379,6 +141,7 @@ fn a_trim_frees_a_full_disk_and_a_restart_finds_it() {
         assert!(world.used_bytes() < 1_000_000, "the segments are deleted, not pooled");
         storage.tick();
         world.run();
+        assert!(!log.is_full());
         append(&world, &log, vec![batch_of_term_2(next + 2)]);
     }
 }
@@ -398,7 +161,6 @@ fn retention_frees_a_full_disk_if_all_records_have_expired() {
         world.run();
         let start = log.prepare_trim(Timestamp::new(1_000_000));
         world.run();
-        assert!(!log.waits_for_space());
         start
     };
     let start = trim_point().expect("the old segments have expired");
@@ -426,7 +188,6 @@ fn a_trim_starts_no_new_segment() {
     world.run();
     let start = log.segments()[1].base_offset;
     append(&world, &log, vec![Entry::trim(id(1, 20), time(20), start)]);
-    assert!(!log.waits_for_space());
     log.set_committed(Index::new(20));
     delete_before(&log, start);
     world.run();
@@ -434,183 +195,79 @@ fn a_trim_starts_no_new_segment() {
 }
 
 #[test]
-fn pooled_files_are_removed_for_a_large_batch() {
-    let mut world = World::new(14);
-    world.storage_config.pool_bytes_max = 1 << 30;
+fn pooled_files_are_removed_before_the_disk_is_full() {
+    let world = World::new(14);
     let (storage, log) = world.open_log();
     for index in 0..20 {
         append(&world, &log, vec![sized(index, 1, 20_000)]);
     }
     log.set_committed(Index::new(19));
     delete_before(&log, Offset::new(20));
-    world.run();
-    // Slightly more than the reserve remains free.
-    world.disk.set_capacity(Some((world.used_bytes() + 20_000) * 20 / 19));
-    storage.tick();
-    world.run();
-    append(&world, &log, vec![sized(20, 1, 1_000)]);
-    let large = || vec![sized(21, 1, 60_000)];
-    assert!(
-        matches!(submit(&log, large()), Err(AppendError::DiskFull)),
-        "the pooled files still use the space"
-    );
-    storage.tick();
-    world.run();
-    append(&world, &log, large());
+    let has_pooled_files = || world.disk.files().iter().any(|file| file.to_string_lossy().ends_with(".free"));
+    leave_free(&world, &storage, 100 * MIB);
+    assert!(has_pooled_files());
+    leave_free(&world, &storage, 70 * MIB);
+    assert!(!has_pooled_files() && !log.is_full());
 }
 
 fn batch_of_term_2(index: u64) -> Entry {
     Entry { log_id: id(2, index), ..sized(index, 1, 20_000) }
 }
 
-#[test]
-fn a_log_can_be_trimmed_while_it_waits_for_space() {
-    let mut world = World::new(13);
-    let (storage, log) = world.open_log();
-    for index in 0..20 {
-        append(&world, &log, vec![sized(index, 1, 20_000)]);
-    }
-    log.set_committed(Index::new(19));
-    // Other files fill the disk.
-    world.disk.set_capacity(Some(world.used_bytes()));
-    let acks: Vec<_> = (20..26).map(|index| submit(&log, vec![sized(index, 1, 60_000)]).unwrap()).collect();
-    world.run();
-    assert!(acks.iter().any(|ack| ack.lock().unwrap().is_none()), "some appends wait for space");
-    delete_before(&log, Offset::new(20));
-    world.run();
-    storage.tick();
-    world.run();
-    storage.tick();
-    world.run();
-    assert!(acks[0].lock().unwrap().is_some(), "the trim frees space");
-    world.disk.set_capacity(None);
-    storage.tick();
-    world.run();
-    assert!(acks.iter().all(|ack| matches!(take(ack), Some(Ok(())))));
-    let expected = all_entries(&log);
-    assert_eq!(expected.last().unwrap().log_id, id(1, 25));
-    world.crash(CrashMode::SyncedOnly, Some(storage), Some(log));
-    let (_storage, log) = world.open_log();
-    assert_eq!((log.damage(), all_entries(&log)), (None, expected));
+fn has_stopped_for_space(storage: &Storage) -> bool {
+    matches!(storage.stopped(), Some(StopReason::DiskFull(_)))
 }
 
-/// Both need a new segment, which does not fit on the disk before old ones are deleted.
+/// Other files fill the disk between two measurements. The write that fails is an entry or a new segment.
 #[test]
-fn a_log_can_be_trimmed_while_a_truncation_or_a_reset_waits_for_space() {
-    for is_reset in [false, true] {
-        let mut world = World::new(33);
+fn a_write_without_space_stops_the_storage_and_loses_nothing() {
+    for (room, mode) in (0..70_000).step_by(1_500).zip(MODES.into_iter().cycle()) {
+        let mut world = World::new(room);
         let (storage, log) = world.open_log();
-        for index in 0..10 {
-            append(&world, &log, vec![sized(index, 1, 20_000)]);
-        }
-        // The truncation removes whole segments. The one before them is trimmed, too.
-        let last_kept = log.segments()[2].first_index.prev().unwrap();
-        log.set_committed(last_kept);
-        world.disk.set_capacity(Some(world.used_bytes()));
-        let (done, ack) = callback();
-        if is_reset {
-            let next_offset = Offset::new(50);
-            let last = Some(id(1, 49));
-            log.reset(EndState { next_offset, last, ..EndState::default() }, done);
-        } else {
-            log.truncate_after(Some(last_kept), done);
-        }
-        world.run();
-        assert!(log.waits_for_space());
-        delete_before(&log, Offset::new(last_kept.get() + 1));
-        world.run();
-        storage.tick();
-        world.run();
-        assert!(matches!(take(&ack), Some(Ok(()))), "the trim frees space");
-        world.disk.set_capacity(None);
-        storage.tick();
-        world.run();
-        append(&world, &log, vec![batch_of_term_2(log.next_offset().get())]);
-        let expected = all_entries(&log);
-        assert_eq!((expected.len(), world.files(".log").len()), (1, 1));
-        world.crash(CrashMode::SyncedOnly, Some(storage), Some(log));
-        let (_storage, log) = world.open_log();
-        assert_eq!((log.damage(), all_entries(&log)), (None, expected));
-    }
-}
-
-#[test]
-fn a_full_disk_loses_no_vote() {
-    for mode in MODES {
-        let mut world = World::new(14);
-        let (storage, log) = world.open_log();
-        append(&world, &log, vec![entry(0, 1)]);
-        assert!(save_vote(&world, &storage, 1));
-        // The last vote is not confirmed as durable, because its sync fails.
-        world.disk.fail_nth(OpKind::Sync, 0, ErrorKind::Other);
-        storage.votes().save(PARTITION, vote(2, 1), Box::new(|result| assert!(result.is_err())));
-        world.run();
+        append(&world, &log, vec![sized(0, 1, 30_000)]);
+        world.disk.set_free_bytes(Some(room));
+        world.disk.set_short_io(true);
+        let mut acknowledged = all_entries(&log);
+        let error = loop {
+            let ack = submit(&log, vec![sized(acknowledged.len() as u64, 1, 30_000)]).unwrap();
+            world.run();
+            match take(&ack).expect("each append is answered") {
+                Ok(()) => acknowledged = all_entries(&log),
+                Err(error) => break error,
+            }
+        };
+        assert!(error.to_string().contains("free space on it, and start again"), "{error}");
+        assert!(has_stopped_for_space(&storage));
         world.crash(mode, Some(storage), Some(log));
-        world.disk.set_capacity(Some(world.used_bytes()));
-        for term in 3..200 {
-            let (storage, log) = world.open_log();
-            let found = storage.votes().get(PARTITION).unwrap().term.get();
-            assert!(found == term - 1 || (term == 3 && found == 1), "{found} before {term}");
-            assert!(save_vote(&world, &storage, term));
-            world.crash(mode, Some(storage), Some(log));
-        }
+        world.disk.set_free_bytes(None);
+        let (_storage, log) = world.open_log();
+        // The last entry can exist, although it was not acknowledged.
+        let found = all_entries(&log);
+        assert!(log.damage().is_none() && found.starts_with(&acknowledged), "room {room}");
+        append(&world, &log, vec![entry(found.len() as u64, 1)]);
     }
 }
 
 #[test]
-fn votes_are_rejected_while_the_disk_is_full() {
-    let mut world = World::new(15);
-    let (storage, log) = world.open_log();
-    world.disk.set_capacity(Some(world.used_bytes()));
-    let results: Arc<Mutex<Vec<_>>> = Arc::default();
-    // The preallocated zeros are used up during the loop.
-    for term in 1..2000 {
-        let answer = Arc::clone(&results);
-        storage.votes().save(
-            PARTITION,
-            vote(term, 1),
-            Box::new(move |result| answer.lock().unwrap().push(result)),
-        );
-        world.run();
+fn a_vote_without_space_stops_the_storage_and_loses_no_earlier_one() {
+    for mode in MODES {
+        let mut world = World::new(15);
+        let (storage, log) = world.open_log();
+        world.disk.set_free_bytes(Some(0));
+        // The preallocated zeros are used up during the loop.
+        let failed = (1..2000).find(|term| !save_vote(&world, &storage, *term)).unwrap();
+        assert!(has_stopped_for_space(&storage));
+        world.crash(mode, Some(storage), Some(log));
+        world.disk.set_free_bytes(None);
+        assert_eq!(world.open().votes().get(PARTITION), Some(vote(failed - 1, 1)));
     }
-    let saved = results.lock().unwrap().iter().take_while(|result| result.is_ok()).count() as u64;
-    assert!((300..1999).contains(&saved));
-    assert!(
-        results.lock().unwrap()[saved as usize..].iter().all(|r| matches!(r, Err(AppendError::DiskFull)))
-    );
-    assert_eq!(storage.stopped(), None);
-    assert_eq!(storage.votes().get(PARTITION), Some(vote(saved, 1)));
-    world.crash(CrashMode::Torn, Some(storage), Some(log));
-    let (storage, _log) = world.open_log();
-    assert_eq!(storage.votes().get(PARTITION), Some(vote(saved, 1)));
-    world.disk.set_capacity(None);
-    assert!(save_vote(&world, &storage, 5000));
 }
 
 #[test]
-fn a_vote_that_cannot_be_deleted_on_a_full_disk_is_deleted_later() {
-    let world = World::new(21);
-    let (storage, _log) = world.open_log();
-    assert!(save_vote(&world, &storage, 1));
-    world.disk.fail_from(OpKind::Write, 0, ErrorKind::StorageFull);
-    let error = storage.delete_partition(PARTITION).unwrap_err();
-    assert!(error.is_disk_full(), "{error}");
-    world.disk.heal();
-    storage.delete_partition(PARTITION).unwrap();
-    assert_eq!(storage.votes().get(PARTITION), None);
-}
-
-#[test]
-fn the_old_vote_file_is_kept_if_the_disk_has_no_space_for_a_new_name() {
-    let mut world = World::new(16);
-    let (storage, log) = world.open_log();
-    assert!(save_vote(&world, &storage, 1));
-    // The last vote is not confirmed as durable, so the next start rewrites the file.
-    world.crash(CrashMode::SyncedOnly, Some(storage), Some(log));
-    drop(world.disk.take_ops());
-    world.disk.fail_nth(OpKind::Rename, 0, ErrorKind::StorageFull);
+fn a_partition_without_space_stops_the_storage() {
+    let world = World::new(16);
     let storage = world.open();
-    assert!(world.disk.take_ops().iter().any(|op| op.kind == OpKind::Rename));
-    assert_eq!(storage.votes().get(PARTITION), Some(vote(1, 1)));
-    assert!(save_vote(&world, &storage, 2));
+    world.disk.set_free_bytes(Some(0));
+    let error = storage.create_partition(PARTITION, world.config.clone()).unwrap_err();
+    assert!(matches!(error, OpenError::Stopped(_)) && has_stopped_for_space(&storage), "{error}");
 }

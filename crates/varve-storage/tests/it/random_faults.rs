@@ -228,7 +228,7 @@ impl Run {
         self.reopen();
     }
 
-    /// Frees space. Waiting entries are then written, unless a failure occurs.
+    /// Frees space, and opens the storage again if it has stopped.
     fn make_room(&mut self) {
         self.world.disk.set_capacity(None);
         for _ in 0..2 {
@@ -236,11 +236,11 @@ impl Run {
             self.world.run();
         }
         self.settle();
-        self.full = false;
         assert!(self.acks.is_empty(), "the callback of an append was not called");
         if self.failed() {
             self.recover();
         }
+        self.full = false;
     }
 
     /// Executes the queued operations. Returns false if a failure has stopped the storage, which is then opened again:
@@ -252,19 +252,19 @@ impl Run {
             self.recover();
             return false;
         }
-        assert!(self.full || self.acks.is_empty(), "the callback of an append was not called");
+        assert!(self.acks.is_empty(), "the callback of an append was not called");
         true
     }
 
     /// After a failure, nothing is acknowledged, and no acknowledged entry is lost.
     fn recover(&mut self) {
-        assert!(self.fault, "{:?}", self.storage().stopped());
+        assert!(self.fault || self.full, "{:?}", self.storage().stopped());
         assert!(self.acks.is_empty(), "the callback of an append was not called");
         self.crash(self.mode);
     }
 
     fn failed(&self) -> bool {
-        matches!(self.storage().stopped(), Some(StopReason::Failed(_)))
+        matches!(self.storage().stopped(), Some(StopReason::Failed(_) | StopReason::DiskFull(_)))
     }
 
     /// Records acknowledged entries.

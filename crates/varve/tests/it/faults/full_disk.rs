@@ -1,7 +1,9 @@
 //! Nodes with a full disk.
 
 use std::fs::File;
-use std::io::{ErrorKind, Write};
+use std::io::Write;
+
+use varve_env::Env;
 
 use super::fleet::Fleet;
 use super::load::Load;
@@ -47,17 +49,25 @@ fn a_leader_with_a_full_disk_lets_another_server_lead() {
     });
 }
 
-/// Fills the disk of a node completely.
+/// Fills the disk of a node until less than half of its reserve of 3.2 MiB is free.
 fn fill(fleet: &mut Fleet, name: &str) {
+    const MIB: u64 = 1024 * 1024;
     fleet.count_fault();
-    let mut ballast = File::create(fleet.path(name).join(BALLAST)).unwrap();
-    let piece = vec![7; 64 * 1024];
-    let error = loop {
-        if let Err(error) = ballast.write_all(&piece) {
-            break error;
+    let dir = fleet.path(name);
+    let disk = Env::real().disk;
+    let mut ballast = File::create(dir.join(BALLAST)).unwrap();
+    let mut leave_free = |bytes| {
+        while disk.space(&dir).unwrap().available_bytes > bytes {
+            ballast.write_all(&[7; 16 * 1024]).unwrap();
         }
     };
-    assert_eq!(error.kind(), ErrorKind::StorageFull);
+    // In two steps: until the node has measured the free space, it can use up what is left, and would stop.
+    wait_until("the node reports its full disk", || {
+        leave_free(3 * MIB);
+        let health = fleet.run(&["cluster", "health"]);
+        String::from_utf8_lossy(&health.stdout).contains(&format!("({name}) is full"))
+    });
+    leave_free(3 * MIB / 2);
 }
 
 fn free(fleet: &Fleet, name: &str) {
