@@ -158,6 +158,9 @@ pub(crate) fn open_error(error: &OpenReplicaError, at: impl fmt::Display) -> Api
                 .with(meta::POSITION, 0)
         }
         OpenReplicaError::Storage(OpenError::Stopped(reason)) => stopped(message, reason),
+        OpenReplicaError::Storage(OpenError::DiskFull) => {
+            ApiError::new(Reason::DiskFull, message).retry_after(DISK_FULL_RETRY)
+        }
         OpenReplicaError::Failed { .. } | OpenReplicaError::Replaced { .. } => {
             ApiError::new(Reason::NoLeader, message)
         }

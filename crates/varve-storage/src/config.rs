@@ -27,8 +27,9 @@ pub struct StorageConfig {
     /// are written too, but their files are opened for each write.
     pub write_files_max: usize,
     /// The disk counts as full when no more than this many bytes are free, or 5 % of the disk if that is less. Batches
-    /// that a leader has accepted may use half of this reserve, and commands three quarters. The rest is for votes,
-    /// trims and the controller. If a write finds no space, the storage stops ([`StopReason`](crate::StopReason)).
+    /// that a leader has accepted may use half of this reserve, and commands and new partitions three quarters. The
+    /// rest is for votes, trims and the controller. If a write finds no space, the storage stops
+    /// ([`StopReason`](crate::StopReason)).
     pub reserve_bytes: u64,
 }
 

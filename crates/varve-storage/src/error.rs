@@ -104,6 +104,9 @@ pub enum OpenError {
         /// The unknown format version or frame kind.
         found: u32,
     },
+    /// A new partition would use too much of the reserve of the disk. Retry after space was freed.
+    #[error("the disk is too full for a new partition: free some space")]
+    DiskFull,
     /// The storage has stopped or was closed.
     #[error("storage has stopped: {0}")]
     Stopped(StopReason),

@@ -16,7 +16,7 @@ pub(crate) enum Headroom {
     Whole,
     /// For records that a leader has accepted, so that leaders reject records before their followers do.
     Half,
-    /// For commands, so that consumers can commit their offsets while records are rejected.
+    /// For commands, so that consumers can commit their offsets while records are rejected, and for new partitions.
     Quarter,
 }
 

@@ -8,6 +8,7 @@ use crate::open_logs::{OpenLogs, Reservation};
 use crate::pool::Pool;
 use crate::segment::SegmentName;
 use crate::shared::Shared;
+use crate::space::Headroom;
 use crate::writer_queue::WriterQueue;
 use crate::{
     FileError, OpenError, PartitionConfig, PartitionLog, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, StopReason,
@@ -30,6 +31,8 @@ pub(crate) const CLOCK_FILE: &str = "clock";
 const REFUSED_SUFFIX: &str = ".refused";
 pub(crate) const VOTES_FILE: &str = "votes";
 const POOL_DIR: &str = "pool";
+/// Estimate of the disk space for the directory and the first segment of a partition.
+const NEW_PARTITION_BYTES: u64 = 16 * 1024;
 pub(crate) const PARTITIONS_DIR: &str = "partitions";
 /// Name suffixes of a partition's directory while it is created or removed.
 const NEW_SUFFIX: &str = ".new";
@@ -216,7 +219,7 @@ impl Storage {
     /// Durably creates an empty partition and opens it. Blocks.
     ///
     /// # Errors
-    /// If it already exists, a setting is invalid, or a file operation fails.
+    /// If it already exists, a setting is invalid, the disk is too full, or a file operation fails.
     pub fn create_partition(
         &self,
         id: PartitionId,
@@ -228,6 +231,13 @@ impl Storage {
         if self.partition_exists(id)? {
             return Err(OpenError::PartitionExists { id });
         }
+        // Otherwise a large new topic could use up the reserve, and each start would stop before it can be deleted.
+        let space = &self.0.shared.space;
+        if id != PartitionId::CONTROLLER && !space.fits(NEW_PARTITION_BYTES, Headroom::Quarter) {
+            return Err(OpenError::DiskFull);
+        }
+        space.add_accepted(NEW_PARTITION_BYTES);
+        space.add_written(NEW_PARTITION_BYTES);
         self.create_directory(id, &config).map_err(|error| self.stop_if_full(error))?;
         self.recover_partition(reserved, config)
     }

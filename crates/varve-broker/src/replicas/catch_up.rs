@@ -162,6 +162,7 @@ async fn until_current(id: PartitionId, view: &ClusterView, topics: &LocalTopics
                 }
                 partition.progress().leader
             }
+            Some(Replica::Failed(_)) if view.metadata.is_disk_full() => return,
             // It will be opened again, or replaced by a new copy. Another replica has to lead in the meantime.
             Some(Replica::Failed(_)) => view.leader_hint(id).filter(|leader| *leader != view.this()),
         };

@@ -264,6 +264,19 @@ fn a_vote_without_space_stops_the_storage_and_loses_no_earlier_one() {
 }
 
 #[test]
+fn new_partitions_do_not_use_up_the_reserve() {
+    let world = World::new(17);
+    let storage = world.open();
+    let create = |id| storage.create_partition(PartitionId::new(id), world.config.clone());
+    leave_free(&world, &storage, 16 * MIB + 100_000);
+    let error = (1..100).find_map(|id| create(id).err()).expect("a partition is refused");
+    assert!(matches!(error, OpenError::DiskFull), "{error}");
+    assert_eq!(storage.stopped(), None);
+    leave_free(&world, &storage, 17 * MIB);
+    create(100).unwrap();
+}
+
+#[test]
 fn a_partition_without_space_stops_the_storage() {
     let world = World::new(16);
     let storage = world.open();
