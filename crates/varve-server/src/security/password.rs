@@ -160,7 +160,10 @@ impl PasswordLogin {
             close_when_revoked(close, Arc::clone(&subject), addr, changed);
             Caller::Client { subject, addr }
         };
-        login.boxed().shared()
+        let result = login.boxed().shared();
+        // Otherwise a client could cancel its request and stall its connection, while its login has the turn to hash.
+        drop(varve_env::spawn_task(result.clone().map(drop)));
+        result
     }
 }
 
