@@ -11,7 +11,7 @@ pub trait ReadInterceptor: Sized + Unpin {
     /// Replaces [`AsyncRead::poll_read`] of `stream`.
     fn poll_read(
         &mut self,
-        stream: Pin<&mut impl AsyncRead>,
+        stream: Pin<&mut (impl AsyncRead + AsyncWrite)>,
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>>;
@@ -59,7 +59,7 @@ impl ReadInterceptor for Prefix {
     }
 }
 
-impl<S: AsyncRead + Unpin, I: ReadInterceptor> AsyncRead for Intercepted<S, I> {
+impl<S: AsyncRead + AsyncWrite + Unpin, I: ReadInterceptor> AsyncRead for Intercepted<S, I> {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let Self { stream, interceptor } = self.get_mut();
         interceptor.poll_read(Pin::new(stream), cx, buf)
@@ -99,7 +99,8 @@ mod tests {
 
     #[tokio::test]
     async fn reads_the_prefix_first() {
-        let mut stream = Prefixed::new(Bytes::from_static(b"begun"), &b" and ended"[..]);
+        let stream = tokio::io::join(&b" and ended"[..], tokio::io::sink());
+        let mut stream = Prefixed::new(Bytes::from_static(b"begun"), stream);
         let mut two = [0; 2];
         stream.read_exact(&mut two).await.unwrap();
         let mut rest = String::new();

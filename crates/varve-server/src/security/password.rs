@@ -22,7 +22,7 @@ use http_body_util::BodyExt;
 use hyper::header::{AUTHORIZATION, HeaderValue};
 use hyper::{Method, Request, Response, StatusCode};
 use subtle::ConstantTimeEq;
-use tokio::io::{AsyncRead, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, Sleep, sleep};
 use tokio_util::sync::CancellationToken;
@@ -221,13 +221,15 @@ impl ReadUntilLogin {
 impl ReadInterceptor for ReadUntilLogin {
     fn poll_read(
         &mut self,
-        stream: Pin<&mut impl AsyncRead>,
+        mut stream: Pin<&mut (impl AsyncRead + AsyncWrite)>,
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         if ready!(self.poll_is_identified(cx)) {
             return stream.poll_read(cx, buf);
         }
+        // Otherwise a client that reads nothing would make HTTP/2 keep a refusal for each of its 1,024 streams.
+        ready!(stream.as_mut().poll_flush(cx))?;
         ready!(self.pause.poll_unpin(cx));
         let mut piece = ReadBuf::new(buf.initialize_unfilled_to(READ_BYTES.min(buf.remaining())));
         ready!(stream.poll_read(cx, &mut piece))?;
@@ -242,7 +244,7 @@ impl ReadInterceptor for ReadUntilLogin {
 mod tests {
     use futures::StreamExt;
     use futures::channel::oneshot;
-    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::io::{AsyncReadExt, AsyncWriteExt, BufWriter, duplex, join, repeat};
     use tokio::net::TcpStream;
     use tokio::time::timeout;
     use varve_env::net::{Network, TcpNetwork};
@@ -269,8 +271,14 @@ mod tests {
         client.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await.unwrap();
         let connection = port.next().await.unwrap().connection;
         let login = PasswordLogin::new(Arc::default(), &connection);
-        let mut stream = ReadUntilLogin::new(Some(Arc::clone(&login))).intercept(tokio::io::repeat(0));
+        let (answers, mut unread) = duplex(1);
+        let stream = join(repeat(0), BufWriter::new(answers));
+        let mut stream = ReadUntilLogin::new(Some(Arc::clone(&login))).intercept(stream);
         let mut buffer = [0; 4 * READ_BYTES];
+        // Nothing is read while an answer cannot be sent.
+        stream.write_all(b"no").await.unwrap();
+        timeout(20 * READ_PAUSE, stream.read(&mut buffer)).await.unwrap_err();
+        unread.read_u8().await.unwrap();
         assert_eq!(stream.read(&mut buffer).await.unwrap(), READ_BYTES);
 
         let (logged_in, result) = oneshot::channel();
