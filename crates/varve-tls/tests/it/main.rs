@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use rustls::pki_types::ServerName;
-use rustls::{ClientConfig, RootCertStore};
+use rustls::{ClientConfig, NamedGroup, RootCertStore};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
 use varve_tls::cert::testing::{EXPIRED, NEW, TestPki};
 use varve_tls::cert::{CertificateFiles, certificates, read};
@@ -334,6 +334,24 @@ async fn accepts_tls_1_2(pki: &TestPki, server: &ServerTls) -> bool {
     let (connected, accepted) = tokio::join!(connecting, server.accept(there));
     assert_eq!(connected, accepted.is_ok());
     connected
+}
+
+#[tokio::test]
+async fn the_key_exchange_is_post_quantum() {
+    let pki = TestPki::new("authority");
+    let server = ServerTls::open(settings(&pki)).unwrap();
+    let client = client(&pki, "alice");
+    let (here, there) = duplex(PIPE_BYTES);
+    let accepting = async {
+        let mut stream = server.accept(there).await.unwrap().stream;
+        stream.write_all(b"!").await.unwrap();
+        stream.flush().await.unwrap();
+        stream
+    };
+    let (connected, stream) = tokio::join!(client.connect(SERVER, here), accepting);
+    connected.map(drop).unwrap();
+    let group = stream.get_ref().1.negotiated_key_exchange_group().unwrap();
+    assert_eq!(group.name(), NamedGroup::X25519MLKEM768);
 }
 
 #[tokio::test]
