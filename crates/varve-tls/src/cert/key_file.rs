@@ -1,6 +1,6 @@
 //! Reads private keys in various formats.
 
-use rcgen::KeyPair;
+use rcgen::{KeyPair, PKCS_ECDSA_P521_SHA512};
 use x509_parser::pem::Pem;
 use zeroize::Zeroizing;
 
@@ -33,7 +33,11 @@ pub(crate) fn key_pair(pem: &str) -> Option<KeyPair> {
     let block = blocks.find_map(|block| block.ok().filter(|block| block.label.ends_with("PRIVATE KEY")))?;
     let der = Zeroizing::new(block.contents);
     let algorithms: &[&[u8]] = match block.label.as_str() {
-        "PRIVATE KEY" => return KeyPair::try_from(der.as_slice()).ok(),
+        "PRIVATE KEY" => {
+            // x509-parser cannot verify signatures with P-521, so the certificates of such a CA could not be revoked.
+            let key = KeyPair::try_from(der.as_slice()).ok()?;
+            return (key.algorithm() != &PKCS_ECDSA_P521_SHA512).then_some(key);
+        }
         "EC PRIVATE KEY" => &EC_ALGORITHMS,
         "RSA PRIVATE KEY" => &RSA_ALGORITHMS,
         _ => return None,
@@ -124,6 +128,7 @@ mod tests {
             armoured("RSA PRIVATE KEY", &sec1(&key)),
             armoured("ENCRYPTED PRIVATE KEY", &key.serialize_der()),
             armoured("CERTIFICATE", &key.serialize_der()),
+            KeyPair::generate_for(&PKCS_ECDSA_P521_SHA512).unwrap().serialize_pem(),
         ] {
             assert!(key_pair(&pem).is_none(), "{pem}");
         }
