@@ -5,7 +5,9 @@
 //! page.
 //!
 //! [`Console::answer`] checks a request (`guard`) and calls one of `pages`, which are functions from data to markup.
-//! `activity` has the data of the charts. This crate must not depend on a server crate: it is a client like any other.
+//! `activity` has the data of the charts. [`display`] formats and parses text, also for the command line.
+//!
+//! This crate must not depend on a server crate: it is a client like any other.
 
 mod activity;
 mod chart;

@@ -5,10 +5,13 @@
 //! and need no wrapper. Everything else (the wall clock, entropy, threads, sockets, files) is part of
 //! [`Env`].
 //!
+//! [`telemetry`] has the table of all metrics, and the handle that records metrics and spans.
+//!
 //! Files and workers need the feature `server`. The feature `testing` adds the implementations for tests and
 //! simulation, such as an in-memory disk with fault injection.
 //!
-//! This crate must not depend on the crates that use these interfaces. Start reading at [`Env`], then [`disk`].
+//! This crate must not depend on the crates that use these interfaces, or on an exporter of telemetry. Start reading at
+//! [`Env`], then [`disk`].
 
 mod clock;
 #[cfg(feature = "server")]

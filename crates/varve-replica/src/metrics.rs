@@ -1,4 +1,4 @@
-//! Metrics and traces of replicas: counters, and how long a batch takes from stage to stage.
+//! Metrics and traces of replicas: counters, and the duration of each stage of a commit.
 
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};

@@ -2,10 +2,10 @@
 //!
 //! [`Node::start`] is an ordered list of steps, from the data directory to the open port. Requests arrive in
 //! `listener`, pass the access guard in `security`, and are decoded in `grpc` or `kafka`, which call the
-//! [`varve_broker::Broker`]. `http` serves probes and metrics.
+//! [`varve_broker::Broker`]. `http` serves probes and metrics. [`export`] exports metrics and traces.
 //!
-//! It must never know the command line or where settings come from: it receives a [`NodeConfig`]. Start reading at
-//! [`Node`], then `grpc`.
+//! This crate must not depend on the command line or on the source of settings: it receives a [`NodeConfig`]. Start
+//! reading at [`Node`], then `grpc`.
 
 mod arrival;
 mod config;

@@ -4,7 +4,8 @@
 //! crash, and the latency of messages. A seed always gives the same run, so that a failure can be repeated.
 //! `docs/reliability.md` describes what is simulated, and how to run and repeat seeds.
 //!
-//! Start reading at [`cluster::run`], which simulates a cluster. [`check`] compares what its clients saw with the log.
+//! Start reading at [`cluster::run`], which simulates a cluster. [`check`] compares the history of the clients with the
+//! log. The fault tests with real processes use it too.
 
 pub mod check;
 pub mod cluster;

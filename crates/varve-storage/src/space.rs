@@ -12,7 +12,7 @@ const RESERVE_DISK_PARTS: u64 = 20;
 /// How much of the reserve a write must leave free.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Headroom {
-    /// For new records, and for whatever only saves time: zeros that are written ahead, and pooled files.
+    /// For new records, and for optimizations: zeros that are written ahead, and pooled files.
     Whole,
     /// For records that a leader has accepted, so that leaders reject records before their followers do.
     Half,
@@ -28,7 +28,7 @@ pub(crate) struct FreeSpace {
     /// Bytes of the entries that were accepted since the start, and of the zeros that were written ahead. An entry
     /// counts with its memory, which is more than its frame.
     accepted_bytes: AtomicU64,
-    /// Those of them that are written, or never will be. The file system does not count the others as used.
+    /// The accepted bytes that are written, or never will be. The file system does not count the others as used.
     written_bytes: AtomicU64,
     /// The value of `accepted_bytes` at which nothing is free. `u64::MAX` if the free space is unknown.
     accepted_bytes_max: AtomicU64,

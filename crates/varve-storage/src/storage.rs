@@ -458,7 +458,7 @@ impl Storage {
         Ok(sync_parent(&*shared.disk, &dir)?)
     }
 
-    /// Stops the storage if the disk had no space to create or open a partition. The owner then cannot mistake the
+    /// Stops the storage if the disk had no space to create or open a partition. Otherwise the owner could mistake the
     /// partition for a damaged one, and quarantine it.
     fn stop_if_full(&self, error: OpenError) -> OpenError {
         match error {

@@ -1,4 +1,4 @@
-//! Streams that read in a special way, and write as usual.
+//! A stream wrapper that intercepts reads, and passes writes on unchanged.
 
 use bytes::{Buf, Bytes};
 use std::io::{self, IoSlice};

@@ -1,11 +1,12 @@
-//! TLS configuration with reloading, and handshakes.
+//! TLS configuration with reloading, handshakes, and certificates.
 //!
 //! [`ServerTls`] is for nodes. It accepts connections ([`ServerTls::accept`]), and connects to other nodes
 //! ([`ServerTls::connect_as_peer`], [`ServerTls::connect_as_client`]). [`ClientTls`] is for clients. Both can
 //! [reload](ServerTls::reload_if_changed) their files for new connections. The owner of an open connection learns
 //! from [`ServerTls::until_rejected`] that the new files reject its certificate.
 //!
-//! All but the client side needs the feature `server`.
+//! The module `cert` identifies the subjects of certificates, and issues and revokes certificates. It and [`ServerTls`]
+//! need the feature `server`. The cryptography is that of aws-lc-rs.
 //!
 //! This crate does no access control: it returns the verified certificate as [`VerifiedCertificate`]. It must not
 //! depend on sockets, the data of a connection, or the cluster. Start reading at [`TlsFiles`], then

@@ -40,7 +40,7 @@ use varve_storage::Storage;
 
 use crate::limits::CHECK_INTERVAL;
 
-/// How long a full disk is announced at least. When retention frees a little space now and then,
+/// Minimum time for which a full disk is announced. When retention frees a little space now and then,
 /// leadership would otherwise move back and forth.
 const FULL_DISK_TIME_MIN: Duration = Duration::from_secs(30);
 

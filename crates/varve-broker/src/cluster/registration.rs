@@ -2,7 +2,8 @@
 //!
 //! A node also stops if another server answers with its id at an address that the cluster has for it. One of the two
 //! then has a copy of the other one's data directory. Both would vote in the same elections, so that a partition could
-//! have two leaders. Only that answer reveals a copy: its files equal those of a server that has crashed.
+//! have two leaders. Only that answer reveals a copy, because a copied directory looks like that of a server that has
+//! crashed.
 
 use std::path::Path;
 use std::time::Duration;

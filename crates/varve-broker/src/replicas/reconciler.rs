@@ -5,7 +5,7 @@
 //! delays neither other partitions nor changes of topics. After each change it publishes the topics with their
 //! replicas.
 //!
-//! A damaged replica is closed, and not opened again. In place of each attempt, it is reported to the controller, which
+//! A damaged replica is closed, and not opened again. The reconciler reports it to the controller instead, which
 //! replaces it like a replica on a lost disk. Its files are then quarantined.
 
 use std::collections::BTreeMap;

@@ -64,7 +64,7 @@ pub(crate) async fn apply_retention(topics: LocalTopics, peers: Peers, every: Du
             let topic = &target.topic.name;
             let partition = target.partition;
             let now = peers.retention_time(Duration::from_millis(target.topic.settings.retention_ms));
-            // If followers have full disks, a trim waits for the space that those of other partitions can free.
+            // If followers have full disks, a trim waits for the space that trims of other partitions can free.
             match timeout(RETENTION_TRIM_TIMEOUT, replica.apply_retention(now)).await {
                 Ok(Ok(None)) => {}
                 Ok(Ok(Some(log_start_offset))) => {

@@ -1,4 +1,4 @@
-//! What the policy of the cluster allows.
+//! Checks of permissions against the policy of the cluster.
 
 use varve_api::v1;
 
@@ -13,7 +13,7 @@ pub struct AccessDecision {
     pub action: String,
     /// Whether it is allowed.
     pub is_allowed: bool,
-    /// For people: the rule that decides, or that no rule applies.
+    /// A human-readable explanation: the rule that decides, or that no rule applies.
     pub reason: String,
 }
 

@@ -52,9 +52,9 @@ pub enum ServerState {
 pub struct ClusterHealth {
     /// Whether there are no problems.
     pub is_healthy: bool,
-    /// For people: the problems, the most severe first.
+    /// Human-readable descriptions of the problems, the most severe first.
     pub problems: Vec<String>,
-    /// For people: other conditions that need attention.
+    /// Human-readable descriptions of other conditions that need attention.
     pub warnings: Vec<String>,
     /// The servers that are not alive.
     pub dead_servers: Vec<NodeId>,

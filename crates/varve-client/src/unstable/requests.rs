@@ -1,4 +1,4 @@
-//! [`Requests::call`], which sends any request, and the calls that do more than that or are frequent.
+//! [`Requests::call`], which sends any request, and methods for frequent calls and for those with additional logic.
 
 use std::time::Duration;
 

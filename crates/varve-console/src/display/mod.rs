@@ -4,7 +4,7 @@
 //! - [`position`]: where to start and stop reading, as in `--from` and `--until`.
 //! - [`topics`], [`groups`]: states in words, and numbers that are calculated from the answers of a server.
 //!
-//! It must not print anything or call a server, and must not know flags, terminals or HTML.
+//! This module must not print anything or call a server, and must not depend on flags, terminals or HTML.
 
 pub mod groups;
 pub mod position;

@@ -36,7 +36,7 @@ const SLOW_DISK_TIME_MAX: Duration = Duration::from_secs(1);
 /// How long new entries wait until the snapshot of the entries before them is installed, unless the disk does not
 /// respond.
 const SNAPSHOT_TIME_MAX: Duration = Duration::from_secs(30);
-/// Number of traces that a leader remembers for its followers. An entry that is sent later only lacks their spans.
+/// Number of traces that a leader remembers for its followers. Followers record no spans for older entries.
 const TRACES_MAX: usize = 64;
 
 /// Reads a partition's log for openraft. Cheap to clone.

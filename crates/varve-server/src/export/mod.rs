@@ -1,7 +1,7 @@
 //! Exports metrics and traces. Only this module depends on the OpenTelemetry SDK.
 //!
 //! [`Exporter::start`] creates one meter provider with two readers, for Prometheus' text format and OTLP, and
-//! exports spans by OTLP or to a file. All other crates use the [`varve_env::telemetry::Telemetry`] that it
+//! exports spans by OTLP or to a file. All other code uses the [`varve_env::telemetry::Telemetry`] that it
 //! returns.
 
 mod exporter;

@@ -151,7 +151,7 @@ fn http2_for(caller: &Caller) -> http2::Builder<TokioExecutor> {
     let mut http2 = http2::Builder::new(TokioExecutor::new());
     http2.timer(TokioTimer::new()).keep_alive_interval(KEEPALIVE).keep_alive_timeout(KEEPALIVE);
     match caller {
-        // It can log in. Until then, `PasswordLogin` limits its calls and its data.
+        // The client can log in. Until then, `PasswordLogin` limits its calls and its data.
         Caller::Unidentified { .. } => http2
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)

@@ -48,8 +48,8 @@ const READ_PAUSE: Duration = Duration::from_millis(1);
 /// The result of a login, which all requests of its connection wait for.
 type LoginResult = Shared<BoxFuture<'static, Caller>>;
 
-/// The login of an HTTP/2 connection with TLS whose client is not identified. After a failure, the client has to connect
-/// again. This has no `Debug`, because it contains the password.
+/// The login of an HTTP/2 connection with TLS whose client is not identified. After a failure, the client has to
+/// connect again. This has no `Debug`, because it contains the password.
 pub(crate) struct PasswordLogin {
     /// Set once the node has started.
     users: Arc<OnceLock<Users>>,
@@ -161,7 +161,8 @@ impl PasswordLogin {
             Caller::Client { subject, addr }
         };
         let result = login.boxed().shared();
-        // Otherwise a client could cancel its request and stall its connection, while its login has the turn to hash.
+        // Otherwise a client could cancel its request and stall its connection, and its login would block those of
+        // other clients.
         drop(varve_env::spawn_task(result.clone().map(drop)));
         result
     }

@@ -5,8 +5,8 @@
 //! [`Revocations`] revokes them. A [`CertificateDir`] stores them in files. A [`Description`] shows the
 //! content of a certificate and its problems.
 //!
-//! This module does not verify trust; TLS does that before. It must not depend on sockets, TLS, policies, or
-//! the cluster. Start reading at [`NodeUri`], then [`subject_of`], then [`Authority`].
+//! This module does not verify trust; the TLS handshake does that before. It must not depend on sockets, connections,
+//! policies, or the cluster. Start reading at [`NodeUri`], then [`subject_of`], then [`Authority`].
 
 mod authority;
 mod describe;
