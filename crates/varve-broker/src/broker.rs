@@ -125,9 +125,9 @@ impl Broker {
         tasks.spawn(
             replicas::apply_retention(topics.clone(), peers.clone(), config.retention_interval).boxed(),
         );
-        tasks.spawn(replicas::learn_high_watermarks(topics.clone(), changes.clone()).boxed());
+        tasks.spawn(replicas::run_initial_syncs(topics.clone(), changes.clone()).boxed());
         tasks.spawn(health.clone().run(view.clone(), topics.clone(), changes).boxed());
-        tasks.spawn(replicas::catch_up(health, view.clone(), topics.clone()).boxed());
+        tasks.spawn(replicas::track_readiness(health, view.clone(), topics.clone()).boxed());
         let group_metrics = GroupMetrics::default();
         let context = ShardContext {
             env: env.clone(),

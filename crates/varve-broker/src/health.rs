@@ -142,7 +142,7 @@ impl NodeHealth {
 
     /// Sets the number of replicas that lack records which were committed while the node was down. The node is ready
     /// once it is 0.
-    pub(crate) fn set_catching_up(&self, replicas: usize) {
+    pub(crate) fn set_unready_replicas(&self, replicas: usize) {
         let problem = format!(
             "{replicas} replicas lack records that were committed while the node was down: they are catching up, are damaged, or could not be opened"
         );
@@ -150,7 +150,7 @@ impl NodeHealth {
     }
 
     /// Sets the number of partitions that lack a replica because this node has lost its disk. The node is not ready
-    /// until [`Self::set_catching_up`] is called.
+    /// until [`Self::set_unready_replicas`] is called.
     pub(crate) fn set_replacing(&self, partitions: usize) {
         let problem = format!(
             "{partitions} partitions lack a replica because this server has lost its disk: do not stop another server"
@@ -261,12 +261,12 @@ mod tests {
     }
 
     #[test]
-    fn node_is_ready_once_its_replicas_have_caught_up() {
+    fn node_is_ready_after_the_initial_sync_of_its_replicas() {
         let health = NodeHealth::default();
-        health.set_catching_up(2);
+        health.set_unready_replicas(2);
         health.set_started();
         assert!(health.now().has_started() && !health.now().is_ready());
-        health.set_catching_up(0);
+        health.set_unready_replicas(0);
         assert!(health.now().is_ready());
     }
 

@@ -24,7 +24,7 @@ use crate::limits::{PEER_FETCH_BUDGET_BYTES, PEER_POLL_MAX, STREAM_PIECE_BYTES_M
 use crate::local_topics::{Replica, TopicPartition};
 use crate::memory_budget::{Client, ClientBudget, MemoryBudget, with_memory};
 use crate::produce::{BatchSize, local_outcome};
-use crate::route::RECOVERY_TIMEOUT;
+use crate::route::INITIAL_SYNC_TIMEOUT;
 use crate::shutdown::Shutdown;
 
 /// Answers the requests that arrive on peer connections. A clone is another handle.
@@ -183,7 +183,7 @@ fn local_replica(broker: &Broker, id: PartitionId) -> Result<(TopicPartition, Pa
 /// committed before: its high watermark is then lower than consumers have already seen.
 async fn readable_replica(broker: &Broker, id: PartitionId) -> Result<(TopicPartition, Partition), ApiError> {
     let (target, replica) = local_replica(broker, id)?;
-    match timeout(RECOVERY_TIMEOUT, replica.recovered()).await {
+    match timeout(INITIAL_SYNC_TIMEOUT, replica.wait_initial_sync()).await {
         Ok(Ok(())) => Ok((target, replica)),
         Ok(Err(error)) => Err(target.read_error(error)),
         Err(_) => {

@@ -27,7 +27,7 @@ const ASK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// After a start of this node, its replica may not know yet what was committed before. A read waits this long for the
 /// replica, and otherwise goes to the leader.
-pub(crate) const RECOVERY_TIMEOUT: Duration = Duration::from_millis(500);
+pub(crate) const INITIAL_SYNC_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// How long a request still waits for the answer of a former leader once another node leads. The answer may be on its
 /// way.
@@ -141,13 +141,13 @@ impl<'a> Router<'a> {
             Replica::Open(replica) if !self.may_forward || self.target.replica().votes() => replica.clone(),
             _ => return self.leader_or_other_replica().await,
         };
-        if let Ok(Ok(())) = timeout(RECOVERY_TIMEOUT, local.recovered()).await {
+        if let Ok(Ok(())) = timeout(INITIAL_SYNC_TIMEOUT, local.wait_initial_sync()).await {
             return Ok(Route::Local(local));
         }
         // The replica has stopped, is far behind, or has had no leader since its start.
         match self.leader().await? {
             Route::Remote(node) => Ok(Route::Remote(node)),
-            Route::Local(local) => match timeout(LEADER_TIMEOUT, local.recovered()).await {
+            Route::Local(local) => match timeout(LEADER_TIMEOUT, local.wait_initial_sync()).await {
                 Ok(Ok(())) => Ok(Route::Local(local)),
                 Ok(Err(error)) => Err(self.target.read_error(error)),
                 Err(_) => Err(self.no_leader()),

@@ -252,7 +252,7 @@ impl TestCluster {
                 Some((target, replica))
             };
             let (target, replica) = until("the replica is open", find).await;
-            within(replica.recovered()).await.unwrap();
+            within(replica.wait_initial_sync()).await.unwrap();
             replicas.insert(*node, (target, replica));
         }
         let leader_of = |nodes: &BTreeMap<NodeId, (TopicPartition, Partition)>| {

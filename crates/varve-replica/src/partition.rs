@@ -22,8 +22,8 @@ use varve_storage::{
 };
 use varve_types::{NodeId, Offset, PartitionId, Timestamp};
 
-/// Pause between attempts to reach a leader in [`Partition::recovered`].
-const RECOVERY_PAUSE: Duration = Duration::from_millis(20);
+/// Pause between attempts to reach a leader in [`Partition::wait_initial_sync`].
+const INITIAL_SYNC_PAUSE: Duration = Duration::from_millis(20);
 
 /// One replica of a partition with its proposer. Clones share the replica.
 #[derive(Clone, Debug)]
@@ -42,8 +42,8 @@ struct Shared {
     in_flight_bytes: Arc<Semaphore>,
     /// Held by the batch that [`Partition::enqueue_in_order`] enqueues next.
     turn: tokio::sync::Mutex<()>,
-    /// Whether the high watermark has caught up since the start: see [`Partition::recovered`].
-    is_recovered: AtomicBool,
+    /// Whether the initial sync is complete: see [`Partition::wait_initial_sync`].
+    has_initial_sync: AtomicBool,
 }
 
 impl Partition {
@@ -83,7 +83,7 @@ impl Partition {
             proposals,
             in_flight_bytes: Arc::new(Semaphore::new(IN_FLIGHT_BYTES_MAX)),
             turn: tokio::sync::Mutex::default(),
-            is_recovered: AtomicBool::new(false),
+            has_initial_sync: AtomicBool::new(false),
         };
         Self { shared: ErasedArc::new(shared) }
     }
@@ -143,23 +143,24 @@ impl Partition {
         self.group().progress()
     }
 
-    /// Returns once the high watermark has caught up with what was committed before this replica started. Until then it
-    /// may be lower than readers have already seen. Requires a leader, so the caller sets a timeout.
+    /// Performs the initial sync: returns once the high watermark includes what was committed before this replica was
+    /// opened. Until then it may be lower than readers have already seen. Requires a leader, so the caller sets a
+    /// timeout.
     ///
     /// # Errors
     /// If the partition shuts down first.
-    pub async fn recovered(&self) -> Result<(), ReadError> {
+    pub async fn wait_initial_sync(&self) -> Result<(), ReadError> {
         let group = self.group();
         if group.has_stopped() {
             return Err(ReadError::ShuttingDown);
         }
         if group.has_applied_entry_as_leader() {
-            self.shared.is_recovered.store(true, Ordering::Release);
+            self.shared.has_initial_sync.store(true, Ordering::Release);
         }
-        while !self.shared.is_recovered.load(Ordering::Acquire) {
+        while !self.shared.has_initial_sync.load(Ordering::Acquire) {
             match group.barrier().await {
-                Ok(()) => self.shared.is_recovered.store(true, Ordering::Release),
-                Err(RaftGroupError::NotLeader { .. }) => tokio::time::sleep(RECOVERY_PAUSE).await,
+                Ok(()) => self.shared.has_initial_sync.store(true, Ordering::Release),
+                Err(RaftGroupError::NotLeader { .. }) => tokio::time::sleep(INITIAL_SYNC_PAUSE).await,
                 Err(_) => return Err(ReadError::ShuttingDown),
             }
         }

@@ -76,9 +76,9 @@ impl Node {
     /// Starts a node: opens the data directory, joins the node's cluster, and serves. Must be called within a Tokio
     /// runtime, which the node's tasks keep using.
     ///
-    /// Returns once the node serves requests. It is ready when its replicas have caught up, which can be later. A new
-    /// node first waits until it finds a cluster, and every node waits until the controller has a leader. The port is
-    /// open in the meantime. If the future is dropped, the start is undone.
+    /// Returns once the node serves requests. It is ready after the initial sync of its replicas, which can be later.
+    /// A new node first waits until it finds a cluster, and every node waits until the controller has a leader. The
+    /// port is open in the meantime. If the future is dropped, the start is undone.
     ///
     /// # Errors
     /// The first step that fails. The steps before it are undone.

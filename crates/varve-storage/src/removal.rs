@@ -54,7 +54,7 @@ pub(crate) fn is_quarantined(name: &str) -> bool {
 pub(crate) fn create_marker(disk: &dyn Disk, dir: &Path) -> Result<(), FileError> {
     let path = marker_path(dir);
     if marker_exists(disk, dir)? {
-        // The partition was removed before, and has not caught up since. Replacing the marker would be unsafe: after a
+        // The partition was removed before, and has not rejoined since. Replacing the marker would be unsafe: after a
         // crash in between, the incomplete partition would count as complete.
         return sync_parent(disk, &path);
     }

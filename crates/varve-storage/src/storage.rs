@@ -356,8 +356,8 @@ impl Storage {
         Ok(!self.partition_exists(id)? && self.has_removal_marker(id)?)
     }
 
-    /// Whether a partition exists that was removed or quarantined before, and has not caught up with its group yet: see
-    /// [`Storage::mark_caught_up`]. Blocks.
+    /// Whether a partition exists that was removed or quarantined before, and has not rejoined its group yet: see
+    /// [`Storage::mark_rejoined`]. Blocks.
     ///
     /// # Errors
     /// If a file operation fails.
@@ -365,13 +365,13 @@ impl Storage {
         Ok(self.partition_exists(id)? && self.has_removal_marker(id)?)
     }
 
-    /// Records durably that a partition which was created again has caught up with its group. From then on, a missing
+    /// Records durably that a partition which was created again has rejoined its group. From then on, a missing
     /// directory means that the partition was lost, not removed. Does nothing if `log` was closed meanwhile: the
     /// partition may have been removed, and created once more. Blocks.
     ///
     /// # Errors
     /// If a file operation fails.
-    pub fn mark_caught_up(&self, log: &PartitionLog) -> Result<(), OpenError> {
+    pub fn mark_rejoined(&self, log: &PartitionLog) -> Result<(), OpenError> {
         let id = log.id();
         // A removal closes the log while it has the reservation.
         let _reserved = self.0.logs.reserve(id);

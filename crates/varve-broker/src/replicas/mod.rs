@@ -2,13 +2,12 @@
 //!
 //! - `reconciler`: lets `store` open, repair and remove replicas, so that they match the metadata.
 //! - `membership`: on a partition's leader, changes the members of its Raft group to match the metadata.
-//! - `catch_up`: lets replicas learn what was committed before they were opened, and keeps the node unready until then
-//!   after a start.
+//! - `readiness`: runs the initial sync of each replica, and keeps the node unready until then after a start.
 //! - `retention`, `lag`: trims old records; measures followers.
 
-mod catch_up;
 mod lag;
 mod membership;
+mod readiness;
 mod reconciler;
 mod retention;
 mod store;
@@ -16,9 +15,9 @@ mod store;
 pub use lag::{FollowerLag, FollowerLags};
 pub use retention::run_storage_ticks;
 
-pub(crate) use catch_up::{catch_up, learn_high_watermarks};
 pub(crate) use lag::follower_lags;
 pub(crate) use membership::{manage_memberships, serves_clients, transfer_if_fit};
+pub(crate) use readiness::{run_initial_syncs, track_readiness};
 pub(crate) use reconciler::Reconciler;
 pub(crate) use retention::{apply_retention, resume_retention_time};
 pub(crate) use store::{ReplicaStore, ShardOpener};

@@ -275,7 +275,7 @@ async fn survives_a_server_restart() {
 }
 
 /// A consumer on a cluster of three that has read all records, and the server it reads from.
-async fn caught_up(builder: ConsumerBuilder, cluster: &FakeCluster) -> (Consumer, usize) {
+async fn at_tail(builder: ConsumerBuilder, cluster: &FakeCluster) -> (Consumer, usize) {
     let mut consumer = builder.build().await.expect("the topic exists");
     for number in 0..100 {
         let record = consumer.next().await.expect("no error").expect("there are more records");
@@ -309,7 +309,7 @@ async fn continues_on_another_server_after_a_crash() {
     within(async {
         let (mut cluster, client) = filled_three().await;
         let until = client.consumer(TOPIC).until_offset(Offset::new(120));
-        let (consumer, server) = caught_up(until, &cluster).await;
+        let (consumer, server) = at_tail(until, &cluster).await;
         cluster.kill(server).await;
         fill(&client, 0, 100..120).await;
         assert_eq!(read(consumer).await.expect("no error"), numbers(100..120));
@@ -323,7 +323,7 @@ async fn leaves_a_draining_server() {
     within(async {
         let (cluster, client) = filled_three().await;
         let until = client.consumer(TOPIC).until_offset(Offset::new(120));
-        let (consumer, server) = caught_up(until, &cluster).await;
+        let (consumer, server) = at_tail(until, &cluster).await;
         crate::until(|| cluster.watchers() == 1).await;
         cluster.change_server(server, |server| server.set_state(ServerState::Draining));
         crate::until(|| readers(&cluster) == [server, other_follower(server)]).await;
@@ -351,7 +351,7 @@ async fn continues_on_the_leader_if_the_follower_lags() {
     within(async {
         let (mut cluster, client) = filled_three().await;
         let until = client.consumer(TOPIC).until_offset(Offset::new(120));
-        let (consumer, server) = caught_up(until, &cluster).await;
+        let (consumer, server) = at_tail(until, &cluster).await;
         cluster.know_until(other_follower(server), Some(50));
         cluster.kill(server).await;
         fill(&client, 0, 100..120).await;
@@ -366,7 +366,7 @@ async fn continues_on_a_follower_without_a_leader() {
     within(async {
         let (mut cluster, client) = filled_three().await;
         let until = client.consumer(TOPIC).until_offset(Offset::new(120));
-        let (consumer, server) = caught_up(until, &cluster).await;
+        let (consumer, server) = at_tail(until, &cluster).await;
         cluster.know_until(server, Some(100));
         fill(&client, 0, 100..120).await;
         for others in [0, other_follower(server)] {
@@ -519,7 +519,7 @@ async fn leaves_a_lagging_follower() {
         let (cluster, client) = filled_three().await;
         let until = client.consumer(TOPIC).until_offset(Offset::new(120));
         let heartbeat = Duration::from_secs(1);
-        let (consumer, server) = caught_up(until.heartbeat_interval(heartbeat), &cluster).await;
+        let (consumer, server) = at_tail(until.heartbeat_interval(heartbeat), &cluster).await;
         cluster.know_until(server, Some(100));
         fill(&client, 0, 100..120).await;
         assert_eq!(read(consumer).await.expect("no error"), numbers(100..120));
@@ -552,7 +552,7 @@ async fn a_read_until_the_end_fails_if_the_last_records_are_lost() {
 async fn a_read_fails_if_its_next_offset_is_lost() {
     within(async {
         let (mut cluster, client) = filled_three().await;
-        let (mut consumer, server) = caught_up(client.consumer(TOPIC), &cluster).await;
+        let (mut consumer, server) = at_tail(client.consumer(TOPIC), &cluster).await;
         cluster.lose_last_batch(0);
         cluster.kill(server).await;
         let error = consumer.next().await.expect_err("the partition has no such offset any more");
@@ -567,7 +567,7 @@ async fn reads_from_the_leader_if_all_followers_lag() {
         let (cluster, client) = filled_three().await;
         let until = client.consumer(TOPIC).until_offset(Offset::new(120));
         let heartbeat = Duration::from_secs(1);
-        let (consumer, server) = caught_up(until.heartbeat_interval(heartbeat), &cluster).await;
+        let (consumer, server) = at_tail(until.heartbeat_interval(heartbeat), &cluster).await;
         cluster.know_until(1, Some(100));
         cluster.know_until(2, Some(100));
         fill(&client, 0, 100..120).await;
@@ -586,7 +586,7 @@ async fn leaves_a_leader_that_is_cut_off() {
         cluster.know_until(2, Some(50));
         let heartbeat = Duration::from_secs(1);
         let until = client.consumer(TOPIC).until_offset(Offset::new(120)).heartbeat_interval(heartbeat);
-        let (consumer, _) = caught_up(until, &cluster).await;
+        let (consumer, _) = at_tail(until, &cluster).await;
         assert_eq!(readers(&cluster).last(), Some(&0));
         cluster.know_until(0, Some(100));
         cluster.know_until(1, None);

@@ -120,7 +120,7 @@ impl RaftGroup {
     }
 
     /// Whether a member answers requests for its vote, with any result. One that rejoins the group rejects them until
-    /// it has caught up. If it became a voter before that, and this leader was lost, the other voters might never have
+    /// it has rejoined. If it became a voter before that, and this leader was lost, the other voters might never have
     /// a majority.
     async fn can_vote(&self, node: NodeId, term: Term) -> bool {
         let leader_id = LeaderId { term: term.get(), voted_for: self.node().get() };
@@ -151,7 +151,7 @@ impl RaftGroup {
         if voters.len() < members.voters.len() && !members.changing {
             tokio::select! {
                 biased;
-                caught_up = self.majority_caught_up(voters) => caught_up?,
+                caught_up = self.wait_majority_caught_up(voters) => caught_up?,
                 () = self.leadership_lost(term) => return Err(self.leadership_error()),
             }
         }
@@ -161,7 +161,7 @@ impl RaftGroup {
 
     /// Returns once a majority of `voters` has nearly all entries. Until then, the group could commit nothing without
     /// the others.
-    async fn majority_caught_up(&self, voters: &BTreeSet<NodeId>) -> Result<(), RaftGroupError> {
+    async fn wait_majority_caught_up(&self, voters: &BTreeSet<NodeId>) -> Result<(), RaftGroupError> {
         loop {
             let began = Instant::now();
             let end = self.log().last_log_id().map(|last| last.index);

@@ -269,8 +269,8 @@ impl Proposer {
     }
 
     /// The append time for an entry that is proposed now. It never decreases. If this node's clock is far behind the
-    /// newest append time, append times remain constant until it catches up, which affects reads by time and retention.
-    /// This is logged once per term.
+    /// newest append time, append times remain constant until the clock reaches it, which affects reads by time and
+    /// retention. This is logged once per term.
     fn append_time(&mut self) -> Timestamp {
         let now = self.group.agreed_time();
         let newest = self.end().last_append_time;

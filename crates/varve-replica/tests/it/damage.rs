@@ -110,7 +110,7 @@ async fn a_quarantined_replica_is_recreated_with_its_id() {
     assert!(disk.files().iter().any(|path| path.starts_with(&aside)));
     cluster.start(damaged, disk).await;
     let leader = cluster.leader_among(&among).await;
-    // Until it has recorded that it has caught up, it grants no votes, so it must not become a voter.
+    // Until it has recorded that it has rejoined, it grants no votes, so it must not become a voter.
     cluster.nodes[&damaged].disk.fail_from(OpKind::Remove, 0, ErrorKind::Other);
     let adding = cluster.partition(leader).add_learner(damaged);
     let waited = tokio::time::timeout(Duration::from_millis(500), adding).await;

@@ -63,10 +63,10 @@ impl Fixture {
         self.partition_with(PartitionSettings::default()).await
     }
 
-    /// The partition with this node as its only member, after it has recovered its committed records.
+    /// The partition with this node as its only member, after its initial sync.
     pub(crate) async fn partition_with(&self, settings: PartitionSettings) -> Partition {
         let partition = self.join(settings).await.unwrap();
-        within(partition.recovered()).await.unwrap();
+        within(partition.wait_initial_sync()).await.unwrap();
         partition
     }
 

@@ -158,7 +158,7 @@ async fn heartbeats_of_many_groups_share_frames() {
     assert!(frames * 2 <= heartbeats, "{heartbeats} heartbeats in {frames} frames");
     // A linearizable read requires an answered round of heartbeats.
     for id in nodes.groups() {
-        within(nodes.nodes[&preferred(id)].partitions[&id].recovered()).await.unwrap();
+        within(nodes.nodes[&preferred(id)].partitions[&id].wait_initial_sync()).await.unwrap();
     }
 }
 

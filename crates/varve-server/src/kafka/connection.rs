@@ -640,7 +640,7 @@ mod tests {
         let topic = node.broker.topics.create(topic).await.unwrap();
         for (_, replica) in topic.open_replicas() {
             // Paused time does not wait for the thread that writes the leader's first entry.
-            replica.recovered().await.unwrap();
+            replica.wait_initial_sync().await.unwrap();
         }
         let authorizer = Authorizer::new(policy("p, alice, *, *\n"));
         let access = Arc::new(AccessControl::new(authorizer, &Telemetry::off()));

@@ -61,7 +61,7 @@ async fn a_node_whose_disk_failed_is_alive_but_not_ready() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn restarted_node_is_ready_once_its_replicas_have_caught_up() {
+async fn restarted_node_is_ready_after_the_initial_sync_of_its_replicas() {
     let mut cluster = TestCluster::three_with_topic().await;
     cluster.stop(3).await;
     let large = "x".repeat(100_000);

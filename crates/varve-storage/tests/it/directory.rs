@@ -121,7 +121,7 @@ fn only_the_newest_quarantined_directories_are_kept() {
         .map(|_| {
             let aside = storage.quarantine_partition(PARTITION).unwrap().unwrap();
             let log = storage.create_partition(PARTITION, world.config.clone()).unwrap();
-            storage.mark_caught_up(&log).unwrap();
+            storage.mark_rejoined(&log).unwrap();
             aside
         })
         .collect();
@@ -150,7 +150,7 @@ fn a_quarantined_partition_keeps_its_files_and_can_be_recreated() {
         assert!(matches!(gone, Err(OpenError::NoSuchPartition { .. })));
         let created = storage.create_partition(PARTITION, world.config.clone()).unwrap();
         assert!(!storage.was_removed(PARTITION).unwrap(), "it was created again");
-        storage.mark_caught_up(&created).unwrap();
+        storage.mark_rejoined(&created).unwrap();
     }
     assert!(matches!(submit(&log, vec![entry(1, 1)]), Err(AppendError::Stopped(_))));
     world.crash(CrashMode::SyncedOnly, Some(storage), Some(log));
@@ -169,8 +169,8 @@ fn removed_and_lost_partitions_are_distinguished() {
     let (storage, log) = world.open_log();
     append_and_vote(&world, &storage, &log);
     storage.remove_partition(PARTITION).unwrap();
-    // The replica had just caught up when it was removed.
-    storage.mark_caught_up(&log).unwrap();
+    // The replica had just rejoined when it was removed.
+    storage.mark_rejoined(&log).unwrap();
     assert!(storage.was_removed(PARTITION).unwrap());
     world.crash(CrashMode::SyncedOnly, Some(storage), Some(log));
     let storage = world.open();
@@ -180,9 +180,9 @@ fn removed_and_lost_partitions_are_distinguished() {
     assert!(storage.is_rejoining(PARTITION).unwrap());
     world.crash(CrashMode::SyncedOnly, Some(storage), Some(log));
     let storage = world.open();
-    assert!(storage.is_rejoining(PARTITION).unwrap(), "it has not caught up yet");
+    assert!(storage.is_rejoining(PARTITION).unwrap(), "it has not rejoined yet");
     let log = storage.open_partition(PARTITION, world.config.clone()).unwrap();
-    storage.mark_caught_up(&log).unwrap();
+    storage.mark_rejoined(&log).unwrap();
     assert!(!storage.is_rejoining(PARTITION).unwrap());
     world.crash(CrashMode::SyncedOnly, Some(storage), Some(log));
     world.disk.remove_dir_all(&Path::new(DIR).join("partitions/0000000001")).unwrap();
@@ -190,17 +190,17 @@ fn removed_and_lost_partitions_are_distinguished() {
     assert!(!storage.was_removed(PARTITION).unwrap(), "it was lost, not removed");
 }
 
-/// The removed replica had just caught up.
+/// The removed replica had just rejoined.
 #[test]
-fn a_partition_that_was_created_again_is_only_complete_once_its_own_log_has_caught_up() {
+fn a_partition_that_was_created_again_is_only_complete_once_its_own_log_has_rejoined() {
     let world = World::new(19);
     let (storage, removed) = world.open_log();
     append_and_vote(&world, &storage, &removed);
     storage.remove_partition(PARTITION).unwrap();
     let created = storage.create_partition(PARTITION, world.config.clone()).unwrap();
-    storage.mark_caught_up(&removed).unwrap();
+    storage.mark_rejoined(&removed).unwrap();
     assert!(storage.is_rejoining(PARTITION).unwrap(), "the new log is empty");
-    storage.mark_caught_up(&created).unwrap();
+    storage.mark_rejoined(&created).unwrap();
     assert!(!storage.is_rejoining(PARTITION).unwrap());
 }
 

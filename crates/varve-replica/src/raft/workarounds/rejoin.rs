@@ -61,7 +61,7 @@ impl RejoinState {
 impl RaftGroup {
     /// Returns whether the replica has all entries again: those that were committed when this was called are durable on
     /// this node.
-    async fn has_caught_up(&self) -> bool {
+    async fn can_finish_rejoin(&self) -> bool {
         let term = self.leadership().borrow().term;
         if !self.rejoin.accepts_leader(term) || self.barrier().await.is_err() {
             return false;
@@ -86,10 +86,10 @@ pub(crate) async fn finish_rejoin(group: Weak<RaftGroup>, storage: Storage) {
     loop {
         let Some(group) = running(&group) else { return };
         let mut pause = RETRY_PAUSE;
-        if group.has_caught_up().await {
+        if group.can_finish_rejoin().await {
             let storage = storage.clone();
             let log = group.log().clone();
-            match group.blocking.run(move || storage.mark_caught_up(&log)).await {
+            match group.blocking.run(move || storage.mark_rejoined(&log)).await {
                 Ok(()) => {
                     group.rejoin.finish();
                     return;

@@ -121,9 +121,9 @@ impl Load {
         let tail = self.client.unstable().get_tail(&self.topic, 0, ReadConsistency::Linearizable);
         let tail = self.wait("the end offset is known", tail).unwrap().high_watermark;
         let mut followed = self.followed.clone();
-        let caught_up =
+        let is_at_tail =
             self.wait("the consumer has read all records", followed.wait_for(|seen| *seen >= tail)).is_ok();
-        assert!(caught_up, "the consumer has stopped: {:#?}", self.recorder.errors());
+        assert!(is_at_tail, "the consumer has stopped: {:#?}", self.recorder.errors());
         self.readers.iter().for_each(JoinHandle::abort);
         let copies: Vec<Vec<u64>> = replicas
             .iter()

@@ -1,5 +1,6 @@
-//! Lets replicas learn what was committed before they were opened, and keeps a node unready after its start until its
-//! replicas have it. After the loss of a disk, the node is unready until the lost replicas have been replaced.
+//! Runs the initial sync of replicas, in which they learn what was committed before they were opened, and keeps a node
+//! unready after its start until then. After the loss of a disk, the node is unready until the lost replicas have been
+//! replaced.
 
 use std::collections::BTreeSet;
 use std::pin::pin;
@@ -21,29 +22,29 @@ const CONCURRENT_MAX: usize = 16;
 /// How often a waiting replica is checked: it may have failed, or have been opened, in the meantime.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How long a replica waits for a leader. Elections take less, and without a leader there is nothing to catch up with.
+/// How long a replica waits for a leader. Elections take less, and without a leader there is no initial sync.
 const LEADERLESS_MAX: Duration = Duration::from_secs(10);
 
 /// How long a node that has lost its disk waits while nothing is copied to it. Some replicas may not be replaced for a
 /// long time, for example because another node is down.
 const COPY_PAUSE_MAX: Duration = Duration::from_secs(600);
 
-/// How long [`learn_high_watermarks`] waits for one replica. It tries again after the next change.
+/// How long [`run_initial_syncs`] waits for one replica. It tries again after the next change.
 const REPLICA_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Lets each replica learn from its leader what was committed before it was opened ([`Partition::recovered`]). Until
-/// then it serves no reads. If it only asked when it is first read, the leader could have failed by then. Never
+/// Lets each replica learn from its leader what was committed before it was opened ([`Partition::wait_initial_sync`]).
+/// Until then it serves no reads. If it only asked when it is first read, the leader could have failed by then. Never
 /// returns.
-pub(crate) async fn learn_high_watermarks(topics: LocalTopics, mut changes: ReplicaChanges) {
+pub(crate) async fn run_initial_syncs(topics: LocalTopics, mut changes: ReplicaChanges) {
     let mut published = topics.follow();
     loop {
         published.borrow_and_update();
         let replicas = topics.open_replicas().into_iter().map(|(_, replica)| replica);
         let led: Vec<Partition> = replicas.filter(|replica| replica.progress().leader.is_some()).collect();
-        let recover = |replica: Partition| async move {
-            drop(timeout(REPLICA_TIMEOUT, replica.recovered()).await);
+        let sync = |replica: Partition| async move {
+            drop(timeout(REPLICA_TIMEOUT, replica.wait_initial_sync()).await);
         };
-        stream::iter(led).for_each_concurrent(CONCURRENT_MAX, recover).await;
+        stream::iter(led).for_each_concurrent(CONCURRENT_MAX, sync).await;
         tokio::select! {
             () = changes.next() => {}
             () = next_change(&mut published) => {}
@@ -59,7 +60,7 @@ pub(crate) async fn learn_high_watermarks(topics: LocalTopics, mut changes: Repl
 /// its disk too, and with it the last copy of a record.
 ///
 /// The node is marked as not ready by the call itself, not only when the future is first polled.
-pub(crate) fn catch_up(
+pub(crate) fn track_readiness(
     health: NodeHealth,
     view: ClusterView,
     topics: LocalTopics,
@@ -69,19 +70,19 @@ pub(crate) fn catch_up(
     let local = replicas.filter(|(_, _, replica)| !matches!(replica, Replica::Elsewhere));
     let ids: Vec<PartitionId> = local.map(|(_, id, _)| id).collect();
     let lost = lost_replicas(&view.state(), &view.identity.name);
-    health.set_catching_up(lost.len() + ids.len());
+    health.set_unready_replicas(lost.len() + ids.len());
     async move {
         if !lost.is_empty() {
             until_replaced(lost, &health, &view, &topics).await;
         }
         let mut left = ids.len();
-        health.set_catching_up(left);
+        health.set_unready_replicas(left);
         let since = Instant::now();
-        let waits = ids.into_iter().map(|id| until_current(id, &view, &topics, since));
+        let waits = ids.into_iter().map(|id| until_ready(id, &view, &topics, since));
         let mut waits = stream::iter(waits).buffer_unordered(CONCURRENT_MAX);
         while waits.next().await.is_some() {
             left -= 1;
-            health.set_catching_up(left);
+            health.set_unready_replicas(left);
         }
         let took_ms = since.elapsed().as_millis() as u64;
         tracing::debug!(took_ms, "all replicas have what was committed before the start");
@@ -150,14 +151,14 @@ async fn until_replaced(
 
 /// Returns once a replica has what was committed before it was opened. Also returns if waiting is pointless, because
 /// the partition has no leader, was moved away, or the disk is full.
-async fn until_current(id: PartitionId, view: &ClusterView, topics: &LocalTopics, since: Instant) {
+async fn until_ready(id: PartitionId, view: &ClusterView, topics: &LocalTopics, since: Instant) {
     let mut last_led = since;
     loop {
         let target = topics.partition(id);
         let leader = match target.as_ref().map(|target| target.replica()) {
             None | Some(Replica::Elsewhere) => return,
             Some(Replica::Open(partition)) => {
-                if is_current(partition, &mut last_led).await {
+                if is_ready(partition, &mut last_led).await {
                     return;
                 }
                 partition.progress().leader
@@ -177,12 +178,15 @@ async fn until_current(id: PartitionId, view: &ClusterView, topics: &LocalTopics
 }
 
 /// Whether a replica has what was committed before it was opened, or need not be waited for. False if it has failed.
-async fn is_current(partition: &Partition, last_led: &mut Instant) -> bool {
-    let mut recovered = pin!(partition.recovered());
+///
+/// This does not rely on [`run_initial_syncs`], which gives up after [`REPLICA_TIMEOUT`], and asks for a newer read
+/// index the next time. A replica that stays further behind a busy leader would never become ready.
+async fn is_ready(partition: &Partition, last_led: &mut Instant) -> bool {
+    let mut initial_sync = pin!(partition.wait_initial_sync());
     loop {
         tokio::select! {
             biased;
-            outcome = &mut recovered => return outcome.is_ok(),
+            outcome = &mut initial_sync => return outcome.is_ok(),
             () = sleep(CHECK_INTERVAL) => {}
         }
         if partition.has_stopped() {
@@ -261,17 +265,17 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn replicas_recover_before_they_are_first_read() {
+    async fn initial_sync_of_replicas_ends_before_they_are_first_read() {
         let cluster = TestCluster::start(3).await;
         cluster.create_topic("events", 1).await;
         for broker in cluster.brokers.values() {
-            let recovered = async || {
+            let initial_sync = async || {
                 let target = broker.topics.known("events")?.partition(0).ok()?;
                 let Replica::Open(replica) = target.replica() else { return None };
                 // The leader cannot answer within this single poll, so the replica must have asked it before.
-                replica.recovered().now_or_never()
+                replica.wait_initial_sync().now_or_never()
             };
-            until("the replica has recovered", recovered).await.unwrap();
+            until("the initial sync is complete", initial_sync).await.unwrap();
         }
     }
 }
