@@ -343,20 +343,23 @@ impl Broker {
                 let voters = members.voters.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
                 refuse(format!("node {node} is not a voter: choose one of {voters}"))
             }
-            None => Ok(self.successors(members)),
+            // `transfer_if_fit` asks each of them later.
+            None => Ok(self.successors(members, |_| true)),
         }
     }
 
     /// The other voters that are alive, the best first. Those in maintenance would not keep the leadership, and those
-    /// with a full disk accept no records.
-    fn successors(&self, members: &RaftMembers) -> Vec<NodeId> {
+    /// with a full disk accept no records. Those that do not serve clients are the last: after a crash, a node can take
+    /// minutes to start.
+    fn successors(&self, members: &RaftMembers, is_serving: impl Fn(&NodeId) -> bool) -> Vec<NodeId> {
         let this = self.view.this();
         let alive = self.view.alive();
         let full = self.view.full_disks();
         let in_maintenance = self.view.in_maintenance();
         let others = members.voters.iter().copied().filter(|node| *node != this && alive.contains(node));
         let mut successors: Vec<NodeId> = others.collect();
-        successors.sort_by_key(|node| (full.contains(node), in_maintenance.contains(node)));
+        successors
+            .sort_by_key(|node| (!is_serving(node), full.contains(node), in_maintenance.contains(node)));
         successors
     }
 
@@ -400,19 +403,11 @@ impl Broker {
     /// Asks the other voters one after another to lead, until one does.
     async fn hand_over_replica(&self, replica: Partition, serving: &BTreeSet<NodeId>) {
         let members = replica.members();
-        for node in self.successors_at_stop(&members, serving) {
+        for node in self.successors(&members, |node| serving.contains(node)) {
             if let Ok(Ok(())) = timeout(TRANSFER_TIMEOUT, hand_over(&replica, node)).await {
                 return;
             }
         }
-    }
-
-    /// The successors, the best first. Nodes that do not serve clients are the last: after a crash, a node can take
-    /// minutes to start.
-    fn successors_at_stop(&self, members: &RaftMembers, serving: &BTreeSet<NodeId>) -> Vec<NodeId> {
-        let mut successors = self.successors(members);
-        successors.sort_by_key(|node| !serving.contains(node));
-        successors
     }
 
     /// Describes the partitions of a topic as this node knows them.
@@ -755,7 +750,8 @@ mod tests {
         let [first, second, third] = [1, 2, 3].map(NodeId::new);
         let broker = &cluster.brokers[&first];
         let members = RaftMembers { voters: [first, second, third].into(), ..RaftMembers::default() };
-        let successors = |serving: BTreeSet<NodeId>| broker.successors_at_stop(&members, &serving);
+        let successors =
+            |serving: BTreeSet<NodeId>| broker.successors(&members, |node| serving.contains(node));
         assert_eq!(successors(BTreeSet::from([second, third])), [second, third]);
         assert_eq!(successors(BTreeSet::from([third])), [third, second]);
         assert_eq!(successors(BTreeSet::new()), [second, third], "better than no leader");
