@@ -35,7 +35,7 @@ pub use raft::MemoryNetwork;
 pub use raft::{PeerError, PeerNetwork, PeerRequest, PeerResponse, Peers, WireNetwork};
 #[cfg(any(test, feature = "testing"))]
 pub use raw_commands::RawCommands;
-pub use read::{Consistency, ReadBatches, Start};
+pub use read::{Consistency, Start};
 pub use settings::{
     COMMAND_BYTES_MAX, COMMAND_STATE_BYTES_MAX, CommandLogSettings, IN_FLIGHT_BYTES_MAX, PartitionSettings,
     RaftSettings, RaftTiming,

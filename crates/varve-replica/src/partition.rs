@@ -7,8 +7,7 @@ use crate::settings::{IN_FLIGHT_BATCH_BYTES_MIN, IN_FLIGHT_BYTES_MAX, PartitionS
 use crate::status::CommitState;
 use crate::{
     Consistency, FollowerState, LaggingFollower, OpenReplicaError, PartitionStatus, Produce, ProduceError,
-    Produced, Progress, RaftGroupError, RaftMembers, RaftSettings, ReadBatches, ReadError, RejectedProduce,
-    Start,
+    Produced, Progress, RaftGroupError, RaftMembers, RaftSettings, ReadError, RejectedProduce, Start,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -173,32 +172,12 @@ impl Partition {
         ProgressWatcher(self.group().state().subscribe())
     }
 
-    /// Reads whole committed batches, starting with the one that contains `from`, up to about `max_bytes` but at least
-    /// one batch. Returns no batches at the end of the log. `until` is an exclusive upper offset.
+    /// Reads whole committed batches, starting with the one that contains `from`, up to about `max_bytes`. Returns no
+    /// batches at the end of the log, and only the size of a first batch that exceeds `max_bytes`. `until` is an
+    /// exclusive upper offset.
     ///
     /// # Errors
     /// If `from` was deleted or is beyond the high watermark, or the data is damaged.
-    pub async fn read(
-        &self,
-        from: Offset,
-        until: Option<Offset>,
-        mut max_bytes: usize,
-    ) -> Result<ReadBatches, ReadError> {
-        loop {
-            match self.read_within(from, until, max_bytes).await? {
-                BoundedRead::Batches(batches) => {
-                    let Progress { high_watermark, log_start_offset, .. } = self.progress();
-                    return Ok(ReadBatches { batches, high_watermark, log_start_offset });
-                }
-                BoundedRead::TooLarge { bytes, .. } => max_bytes = bytes,
-            }
-        }
-    }
-
-    /// Like [`Partition::read`], but never reads a batch of more than `max_bytes`. All reads for clients use this.
-    ///
-    /// # Errors
-    /// As for [`Partition::read`].
     pub async fn read_within(
         &self,
         from: Offset,

@@ -1,7 +1,6 @@
-//! Parameters and result of reads.
+//! Parameters of reads.
 
 use serde::{Deserialize, Serialize};
-use varve_storage::StoredBatch;
 use varve_types::{Offset, Timestamp};
 
 /// How fresh a read is.
@@ -27,15 +26,4 @@ pub enum Start {
     TailMinus(u64),
     /// After the last committed record.
     Tail,
-}
-
-/// The result of a read.
-#[derive(Clone, Debug)]
-pub struct ReadBatches {
-    /// Whole batches in order; the first may start before the requested offset. Empty at the end of the log.
-    pub batches: Vec<StoredBatch>,
-    /// The high watermark at the time of the read.
-    pub high_watermark: Offset,
-    /// The log start offset at the time of the read.
-    pub log_start_offset: Offset,
 }

@@ -10,9 +10,9 @@ use varve_env::disk::{CrashMode, FaultyDisk, OpKind};
 use varve_env::{Blocking, Env, ManualClock, SeededEntropy, TaskSpawn};
 use varve_replica::{
     Acks, MemoryNetwork, OpenReplicaError, Partition, PartitionSettings, Peers, Produce, ProduceError,
-    Produced, RaftSettings, RaftTiming,
+    Produced, RaftSettings, RaftTiming, ReadError,
 };
-use varve_storage::{Storage, StorageConfig};
+use varve_storage::{BoundedRead, Storage, StorageConfig, StoredBatch};
 use varve_types::{
     Batch, BatchBuilder, Compression, Limits, NodeId, Offset, PartitionId, ProducerEpoch, ProducerId,
     Sequence, Timestamp,
@@ -141,4 +141,36 @@ pub(crate) async fn values(partition: &Partition, from: u64) -> Vec<String> {
 /// Awaits a future with a timeout.
 pub(crate) async fn within<T>(future: impl Future<Output = T>) -> T {
     tokio::time::timeout(DEADLINE, future).await.expect("the future completes before the deadline")
+}
+
+/// The result of [`ReadAnySize::read`].
+#[derive(Debug)]
+pub(crate) struct ReadBatches {
+    pub(crate) batches: Vec<StoredBatch>,
+}
+
+pub(crate) trait ReadAnySize {
+    /// Like [`Partition::read_within`], but also reads a first batch of more than `max_bytes`.
+    async fn read(
+        &self,
+        from: Offset,
+        until: Option<Offset>,
+        max_bytes: usize,
+    ) -> Result<ReadBatches, ReadError>;
+}
+
+impl ReadAnySize for Partition {
+    async fn read(
+        &self,
+        from: Offset,
+        until: Option<Offset>,
+        mut max_bytes: usize,
+    ) -> Result<ReadBatches, ReadError> {
+        loop {
+            match self.read_within(from, until, max_bytes).await? {
+                BoundedRead::Batches(batches) => return Ok(ReadBatches { batches }),
+                BoundedRead::TooLarge { bytes, .. } => max_bytes = bytes,
+            }
+        }
+    }
 }

@@ -1,4 +1,4 @@
-use crate::fixture::{Fixture, append, batch, values, within};
+use crate::fixture::{Fixture, ReadAnySize, append, batch, values, within};
 use varve_replica::{Consistency, ReadError, Start};
 use varve_types::{Offset, Timestamp};
 

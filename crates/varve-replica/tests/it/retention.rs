@@ -1,5 +1,5 @@
 use crate::cluster::{Cluster, START_MS, retry, until};
-use crate::fixture::{Fixture, append, batch, values, within};
+use crate::fixture::{Fixture, ReadAnySize, append, batch, values, within};
 use std::fmt::Debug;
 use std::io::ErrorKind;
 use std::task::Poll;

@@ -1,4 +1,4 @@
-use crate::fixture::{Fixture, append, batch, produce, values, within};
+use crate::fixture::{Fixture, ReadAnySize, append, batch, produce, values, within};
 use futures::future::join_all;
 use varve_replica::{Acks, Produce, ProduceError, ReadError};
 use varve_types::Offset;
