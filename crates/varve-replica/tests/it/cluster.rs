@@ -1,6 +1,8 @@
 //! A cluster of nodes in one process, with in-memory disks and an in-memory network.
+//!
+//! Its tests run with paused time, which only passes while all tasks wait. So a busy machine causes no election.
 
-use crate::fixture::{DEADLINE, batch, produce, within};
+use crate::fixture::{DEADLINE, batch, env_without_threads, produce, within};
 use futures::future::BoxFuture;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -8,10 +10,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-use tokio::sync::Semaphore;
+use tokio::sync::{Mutex, OwnedMutexGuard, Semaphore};
 use tokio::time::Instant;
 use varve_env::disk::{CrashMode, FaultyDisk};
-use varve_env::{Blocking, Env, ManualClock, SeededEntropy, Spawn, TaskSpawn, WallClock, WorkerHandle};
+use varve_env::{Env, ManualClock, SeededEntropy, Spawn, TaskSpawn, WallClock, WorkerHandle};
 use varve_net::PeerLane;
 use varve_replica::{
     MemoryNetwork, Partition, PartitionSettings, PeerError, PeerNetwork, PeerRequest, PeerResponse, Peers,
@@ -44,17 +46,23 @@ impl WallClock for CountingClock {
 }
 
 /// Resumes a disk's writers some time after they were woken, as if each sync took as long.
-#[derive(Clone, Copy, Debug)]
-struct SlowWriters(Duration);
+#[derive(Debug)]
+struct SlowWriters {
+    sync_time: Duration,
+    /// They do not resume while this is locked.
+    stall: Arc<Mutex<()>>,
+}
 
 impl Spawn for SlowWriters {
     fn spawn_worker(&self, name: &str, mut worker: BoxFuture<'static, ()>) -> io::Result<WorkerHandle> {
-        let sync_time = self.0;
+        let sync_time = self.sync_time;
+        let stall = Arc::clone(&self.stall);
         let slow = async move {
             while futures::poll!(&mut worker).is_pending() {
                 // Until the worker is woken.
                 futures::pending!();
                 tokio::time::sleep(sync_time).await;
+                drop(stall.lock().await);
             }
         };
         TaskSpawn.spawn_worker(name, Box::pin(slow))
@@ -96,6 +104,14 @@ pub(crate) struct Node {
     /// Keeps the storage open.
     pub(crate) storage: Storage,
     pub(crate) peers: Peers,
+    stall: Arc<Mutex<()>>,
+}
+
+impl Node {
+    /// The disk completes no write until the guard is dropped. `FaultyDisk::block` would block the only thread.
+    pub(crate) async fn stall_disk(&self) -> OwnedMutexGuard<()> {
+        Arc::clone(&self.stall).lock_owned().await
+    }
 }
 
 /// Nodes that all have a replica of one partition.
@@ -112,7 +128,7 @@ pub(crate) struct Cluster {
     pub(crate) sole_voter: Option<NodeId>,
     timing: RaftTiming,
     settings: PartitionSettings,
-    slow_writers: Option<SlowWriters>,
+    sync_time: Duration,
     /// Nodes that get append requests only with a permit.
     slow_followers: BTreeMap<NodeId, Arc<Semaphore>>,
 }
@@ -140,10 +156,10 @@ impl Cluster {
         cluster
     }
 
-    /// Creates a group of three voters whose disks take this long for each sync. Needs a runtime with paused time.
+    /// Creates a group of three voters whose disks take this long for each sync.
     pub(crate) async fn on_slow_disks(sync_time: Duration, first: Option<NodeId>, election_ms: u64) -> Self {
         let mut cluster = Self::not_started(3, PartitionSettings::default());
-        cluster.slow_writers = Some(SlowWriters(sync_time));
+        cluster.sync_time = sync_time;
         cluster.first_leader = first;
         cluster.timing.election_ms = election_ms;
         cluster.start_all().await
@@ -165,11 +181,10 @@ impl Cluster {
     }
 
     /// Creates a group of three voters, of which the first one leads. Each append request to the others needs a permit
-    /// of the returned semaphore. Needs a runtime with paused time.
+    /// of the returned semaphore.
     pub(crate) async fn with_slow_followers() -> (Self, Arc<Semaphore>) {
         let permits = Arc::new(Semaphore::new(1000));
         let mut cluster = Self::not_started(3, PartitionSettings::default());
-        cluster.slow_writers = Some(SlowWriters(Duration::from_millis(1)));
         cluster.first_leader = Some(NodeId::new(1));
         for node in [2, 3].map(NodeId::new) {
             cluster.slow_followers.insert(node, Arc::clone(&permits));
@@ -200,7 +215,7 @@ impl Cluster {
             sole_voter: None,
             timing: TIMING,
             settings,
-            slow_writers: None,
+            sync_time: Duration::from_millis(1),
             slow_followers: BTreeMap::new(),
         }
     }
@@ -210,11 +225,9 @@ impl Cluster {
         let clock = Arc::new(ManualClock::new(self.start_ms));
         let counting =
             CountingClock { clock: Arc::clone(&clock), reads: Arc::clone(&self.checked_proposals) };
-        let mut env = Env { disk: Arc::new(disk.clone()), clock: Arc::new(counting), ..Env::real() };
-        if let Some(writers) = self.slow_writers {
-            env.spawn = Arc::new(writers);
-            env.blocking = Blocking::Inline;
-        }
+        let stall = Arc::default();
+        let writers = SlowWriters { sync_time: self.sync_time, stall: Arc::clone(&stall) };
+        let env = Env { clock: Arc::new(counting), spawn: Arc::new(writers), ..env_without_threads(&disk) };
         let storage = Storage::open(&env, Path::new("/data"), StorageConfig::default()).unwrap();
         let mut network = self.network.of(node);
         for (to, permits) in &self.slow_followers {
@@ -231,7 +244,7 @@ impl Cluster {
         };
         let partition = Partition::join(&env, &storage, GROUP, &peers, self.settings.clone(), &group);
         let partition = within(partition).await.unwrap();
-        drop(self.nodes.insert(node, Node { disk, clock, partition, storage, peers }));
+        drop(self.nodes.insert(node, Node { disk, clock, partition, storage, peers, stall }));
     }
 
     /// Cuts a node's power, which loses all unsynced data. Returns its disk.

@@ -2,7 +2,7 @@
 
 use crate::cluster::{retry, until};
 use crate::command_log::{Sum, TOO_LARGE};
-use crate::fixture::within;
+use crate::fixture::{env_without_threads, within};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
@@ -41,7 +41,7 @@ impl Nodes {
     }
 
     async fn start(&mut self, node: NodeId, disk: FaultyDisk) {
-        let env = Env { disk: Arc::new(disk.clone()), ..Env::real() };
+        let env = env_without_threads(&disk);
         let storage = Storage::open(&env, Path::new("/data"), StorageConfig::default()).unwrap();
         let peers = Peers::new(node, self.network.of(node), Arc::clone(&env.clock));
         self.network.connect(&peers);
@@ -78,23 +78,21 @@ impl Nodes {
 
     /// Proposes on any member that accepts the command.
     async fn add(&self, number: i64) -> Result<i64, String> {
-        let attempt = async {
-            loop {
-                for node in self.nodes.values() {
-                    match node.log.propose(number).await {
-                        Ok(answer) => return answer,
-                        Err(ProduceError::NotLeader { .. }) => {}
-                        Err(error) => panic!("{error}"),
-                    }
+        retry("a member has accepted the command", async || {
+            for node in self.nodes.values() {
+                match within(node.log.propose(number)).await {
+                    Ok(answer) => return Some(answer),
+                    Err(ProduceError::NotLeader { .. }) => {}
+                    Err(error) => panic!("{error}"),
                 }
-                tokio::task::yield_now().await;
             }
-        };
-        within(attempt).await
+            None
+        })
+        .await
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn every_replica_applies_all_commands() {
     let mut nodes = Nodes::new(3).await;
     assert_eq!(nodes.add(2).await, Ok(2));
@@ -114,7 +112,7 @@ async fn every_replica_applies_all_commands() {
     .await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn every_member_proposes_and_reads_its_own_commands() {
     let mut nodes = Nodes::new(3).await;
     let learner = NodeId::new(4);
@@ -132,7 +130,7 @@ async fn every_member_proposes_and_reads_its_own_commands() {
     assert_eq!(refused, Err("7 is odd".to_owned()), "a rejection by the state machine is a response");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn concurrent_proposals_get_their_own_responses() {
     let nodes = Nodes::new(3).await;
     nodes.add(2).await.unwrap();
@@ -150,7 +148,7 @@ async fn concurrent_proposals_get_their_own_responses() {
     assert_eq!(sums, (2..=151).map(|n| n * 2).collect());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_command_with_unknown_outcome_is_not_proposed_again() {
     let nodes = Nodes::new(3).await;
     nodes.add(2).await.unwrap();
@@ -164,7 +162,7 @@ async fn a_command_with_unknown_outcome_is_not_proposed_again() {
     assert_eq!(nodes.add(2).await, Ok(8), "the command was committed exactly once");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn without_a_leader_a_command_fails_after_a_timeout() {
     let mut nodes = Nodes::new(3).await;
     nodes.add(2).await.unwrap();
@@ -178,7 +176,7 @@ async fn without_a_leader_a_command_fails_after_a_timeout() {
     assert!(matches!(proposed, Err(ProduceError::NotLeader { .. })), "{proposed:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_command_waits_for_the_next_leader() {
     let mut nodes = Nodes::new(3).await;
     nodes.add(2).await.unwrap();
@@ -188,7 +186,7 @@ async fn a_command_waits_for_the_next_leader() {
     assert_eq!(within(nodes.nodes[&rest].log.propose(4)).await.unwrap(), Ok(6));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_command_above_the_maximum_size_is_rejected() {
     let nodes = Nodes::new(1).await;
     nodes.add(2).await.unwrap();
@@ -201,7 +199,7 @@ async fn a_command_above_the_maximum_size_is_rejected() {
     assert_eq!(nodes.add(2).await, Ok(4));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_log_is_ready_once_it_has_applied_all_committed_commands() {
     let mut nodes = Nodes::new(3).await;
     for _ in 0..300 {
@@ -227,7 +225,7 @@ async fn a_log_is_ready_once_it_has_applied_all_committed_commands() {
     assert!(changes <= 30, "the state was published {changes} times");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_stopped_log_is_never_ready() {
     let nodes = Nodes::new(3).await;
     let node = &nodes.nodes[&NodeId::new(1)];
@@ -238,7 +236,7 @@ async fn a_stopped_log_is_never_ready() {
 }
 
 /// Three of five nodes are lost for good.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn only_the_remaining_member_with_the_newest_log_continues_alone() {
     let mut nodes = Nodes::new(5).await;
     nodes.add(2).await.unwrap();
@@ -283,7 +281,7 @@ async fn only_the_remaining_member_with_the_newest_log_continues_alone() {
 }
 
 /// Its heartbeats still reach the other one, which has the same log and a lower id.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_last_leader_continues_alone_if_it_remains() {
     let mut nodes = Nodes::new(5).await;
     nodes.add(2).await.unwrap();
@@ -309,7 +307,7 @@ async fn the_last_leader_continues_alone_if_it_remains() {
 }
 
 /// The group has lost its majority although only one of three nodes is lost.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_member_without_its_log_does_not_prevent_another_from_continuing_alone() {
     let mut nodes = Nodes::new(3).await;
     nodes.add(2).await.unwrap();

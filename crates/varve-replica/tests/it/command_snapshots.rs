@@ -2,7 +2,7 @@
 
 use crate::cluster::{SlowLink, until};
 use crate::command_log::{LONG, Sum, VERY_LONG};
-use crate::fixture::{DEADLINE, within};
+use crate::fixture::{DEADLINE, env_without_threads, within};
 use bytes::Bytes;
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Condvar, Mutex};
 use tokio::sync::Semaphore;
 use varve_env::disk::{CrashMode, FaultyDisk, OpKind};
-use varve_env::{Env, SeededEntropy};
+use varve_env::{Blocking, Env, SeededEntropy};
 use varve_replica::{
     CommandLog, CommandLogSettings, MemoryNetwork, OpenReplicaError, PeerNetwork, Peers, RaftSettings,
     RaftTiming, StateMachine,
@@ -72,7 +72,8 @@ async fn try_start_with<S: StateMachine + Default>(
     node: NodeId,
     disk: FaultyDisk,
 ) -> Result<Node<S>, OpenReplicaError> {
-    let env = Env { disk: Arc::new(disk.clone()), ..Env::real() };
+    // The snapshots of `SlowSum` block their thread. Paused time waits for the pool.
+    let env = Env { blocking: Blocking::Pool, ..env_without_threads(&disk) };
     let storage = Storage::open(&env, Path::new("/data"), StorageConfig::default())?;
     let peers = Peers::new(node, link, Arc::clone(&env.clock));
     network.connect(&peers);
@@ -102,7 +103,7 @@ async fn start_purged(network: &MemoryNetwork) -> (Node, i64) {
     (node, sum)
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_restart_continues_from_the_snapshot() {
     let network = network();
     let (node, sum) = start_purged(&network).await;
@@ -116,7 +117,7 @@ async fn a_restart_continues_from_the_snapshot() {
     assert_eq!(node.add(2).await, Some(sum + 2));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_new_member_installs_the_snapshot_and_later_commands() {
     let network = network();
     let (node, sum) = start_purged(&network).await;
@@ -134,7 +135,7 @@ async fn a_new_member_installs_the_snapshot_and_later_commands() {
     assert_eq!(new.add(4).await, Some(sum + 8));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_snapshot_without_disk_space_is_followed_by_a_later_one() {
     let node = start(&network(), FIRST, FaultyDisk::new(1)).await;
     node.disk.fail_from(OpKind::Rename, 0, ErrorKind::StorageFull);
@@ -152,7 +153,7 @@ async fn a_snapshot_without_disk_space_is_followed_by_a_later_one() {
     until("a snapshot exists", || node.disk.contents(Path::new(SNAPSHOT)).ok()).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_damaged_snapshot_is_rebuilt_only_if_the_log_has_all_commands() {
     let network = network();
     let node = start(&network, FIRST, FaultyDisk::new(1)).await;
@@ -173,7 +174,7 @@ async fn a_damaged_snapshot_is_rebuilt_only_if_the_log_has_all_commands() {
 }
 
 /// A node copies the log from another one only if the error reports damage.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn damage_that_is_found_after_opening_the_log_is_reported_as_damage() {
     let network = network();
     let node = start(&network, FIRST, FaultyDisk::new(1)).await;
@@ -187,7 +188,7 @@ async fn damage_that_is_found_after_opening_the_log_is_reported_as_damage() {
     assert!(error.is_damage(), "{error}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_unreadable_snapshot_is_reported_as_damage() {
     let network = network();
     let (node, _) = start_purged(&network).await;
@@ -260,7 +261,7 @@ async fn commands_during_a_snapshot_are_purged_after_it() {
 }
 
 /// openraft keeps the commands before the newest snapshot while it sends them.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_slow_member_does_not_keep_the_leader_from_deleting_commands() {
     const COMMAND_BYTES: u64 = 100 * 1024;
     let network = network();
@@ -305,7 +306,7 @@ async fn write_history(node: &Node) -> (i64, i64) {
     (acknowledged, acknowledged)
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn no_acknowledged_command_is_lost_in_a_power_cut() {
     let whole = {
         let network = network();
@@ -332,7 +333,7 @@ async fn no_acknowledged_command_is_lost_in_a_power_cut() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_interrupted_snapshot_installation_is_completed() {
     let network = network();
     let (leader, sum) = start_purged(&network).await;

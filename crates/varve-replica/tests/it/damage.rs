@@ -85,7 +85,7 @@ async fn a_missing_log_is_not_created_again() {
     assert!(matches!(refused, OpenReplicaError::FilesMissing { id } if id == PARTITION), "{refused}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_quarantined_replica_is_recreated_with_its_id() {
     let mut cluster = Cluster::new(3).await;
     let large = "x".repeat(10_000);
@@ -126,7 +126,7 @@ async fn a_quarantined_replica_is_recreated_with_its_id() {
 }
 
 /// The disks of the others are damaged or lost.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_replica_continues_alone_if_its_owner_decides_that() {
     let mut cluster = Cluster::new(3).await;
     cluster.append(batch(&["before"])).await;
@@ -160,7 +160,7 @@ async fn a_replica_continues_alone_if_its_owner_decides_that() {
 }
 
 /// The others had committed a record that the survivor lacks, and one of them returns.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_replica_with_records_that_its_group_has_lost_stops() {
     let mut cluster = Cluster::new(3).await;
     cluster.append(batch(&["before"])).await;

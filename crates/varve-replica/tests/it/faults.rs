@@ -1,7 +1,7 @@
 //! Random faults, under which acknowledged batches must remain exactly once and in order.
 
-use crate::cluster::Cluster;
-use crate::fixture::{numbered, produce, values, within};
+use crate::cluster::{Cluster, retry};
+use crate::fixture::{numbered, produce, values};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use varve_env::{Entropy, SeededEntropy};
@@ -69,13 +69,11 @@ async fn run(seed: u64) {
     cluster.network.set_delay(Duration::ZERO);
     // Without faults, every batch must be acknowledged.
     let last = sender.sequence;
-    let healed = async {
-        while sender.sequence < last + 5 {
-            let leader = cluster.leader().await;
-            sender.send(&cluster, leader).await;
-        }
-    };
-    within(healed).await;
+    retry("five more batches are acknowledged", async || {
+        sender.send(&cluster, cluster.leader().await).await;
+        (sender.sequence == last + 5).then_some(())
+    })
+    .await;
     let end = cluster.wait_in_sync().await;
     let expected: Vec<String> = sender.acknowledged.values().cloned().collect();
     assert_eq!(
@@ -88,7 +86,7 @@ async fn run(seed: u64) {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn acknowledged_batches_remain_exactly_once_and_in_order() {
     // To run other seeds: VARVE_SEEDS=FIRST..LAST, both included.
     let range = std::env::var("VARVE_SEEDS").unwrap_or_else(|_| "1..2".to_owned());

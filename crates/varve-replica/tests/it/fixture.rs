@@ -24,6 +24,16 @@ pub(crate) const DEADLINE: Duration = Duration::from_secs(60);
 pub(crate) const NODE: NodeId = NodeId::new(1);
 pub(crate) const PARTITION: PartitionId = PartitionId::new(1);
 
+/// An environment whose work runs on the test's own thread. Paused time does not wait for other threads.
+pub(crate) fn env_without_threads(disk: &FaultyDisk) -> Env {
+    Env {
+        disk: Arc::new(disk.clone()),
+        spawn: Arc::new(TaskSpawn),
+        blocking: Blocking::Inline,
+        ..Env::real()
+    }
+}
+
 /// A data directory with its environment.
 pub(crate) struct Fixture {
     pub(crate) disk: FaultyDisk,
@@ -39,8 +49,8 @@ impl Fixture {
 
     /// A node whose writers are tasks on the test's own thread, so that they only run when the test awaits.
     pub(crate) fn single_threaded() -> Self {
-        let env = Env { spawn: Arc::new(TaskSpawn), blocking: Blocking::Inline, ..Env::real() };
-        Self::with(env, FaultyDisk::new(1), Arc::new(ManualClock::new(1_000_000)))
+        let disk = FaultyDisk::new(1);
+        Self::with(env_without_threads(&disk), disk, Arc::new(ManualClock::new(1_000_000)))
     }
 
     pub(crate) fn on(disk: FaultyDisk, clock: Arc<ManualClock>) -> Self {

@@ -3,7 +3,7 @@ use crate::fixture::{batch, numbered, produce, values, within};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::Instant;
-use varve_env::disk::{FaultyDisk, OpKind};
+use varve_env::disk::FaultyDisk;
 use varve_replica::{
     Acks, Consistency, PeerError, PeerRequest, PeerResponse, Produce, ProduceError, RaftGroupError, ReadError,
 };
@@ -17,7 +17,7 @@ fn others(cluster: &Cluster, node: NodeId) -> Vec<NodeId> {
     cluster.nodes.keys().copied().filter(|other| *other != node).collect()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_designated_first_leader_is_elected() {
     let [first, second, third] = [1, 2, 3].map(NodeId::new);
     for started in [[first, second, third], [third, second, first]] {
@@ -33,7 +33,7 @@ async fn the_designated_first_leader_is_elected() {
     cluster.append(batch(&["kept"])).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn sequential_batches_stay_in_order() {
     let cluster = Cluster::new(3).await;
     let leader = cluster.leader().await;
@@ -52,7 +52,7 @@ async fn sequential_batches_stay_in_order() {
     assert_eq!(values(cluster.partition(NodeId::new(2)), 0).await, names(500));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn acknowledged_batches_survive_a_power_cut_of_the_leader() {
     let mut cluster = Cluster::new(3).await;
     for n in 0..10 {
@@ -90,7 +90,7 @@ async fn set_free_space(cluster: &Cluster, node: NodeId, bytes: Option<u64>) {
     .await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn batches_are_rejected_while_the_disk_is_full() {
     let cluster = Cluster::new(1).await;
     let node = NodeId::new(1);
@@ -105,7 +105,7 @@ async fn batches_are_rejected_while_the_disk_is_full() {
 }
 
 /// openraft appends a burst at once. If it did not fit, the group would be blocked although the disk is not full.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_burst_that_exceeds_the_free_space_is_rejected_in_part() {
     let cluster = Cluster::new(1).await;
     cluster.append(batch(&["kept"])).await;
@@ -132,7 +132,7 @@ async fn a_burst_that_exceeds_the_free_space_is_rejected_in_part() {
     assert_eq!(node.storage.stopped(), None);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_restarted_leader_does_not_reuse_ids_of_lost_entries() {
     let mut cluster = Cluster::new(3).await;
     cluster.append(batch(&["kept"])).await;
@@ -141,7 +141,7 @@ async fn a_restarted_leader_does_not_reuse_ids_of_lost_entries() {
     let follower = others(&cluster, leader)[0];
     // The leader sends an entry that it has not synced.
     let node = &cluster.nodes[&leader];
-    let blocked = node.disk.block(OpKind::Sync);
+    let blocked = node.stall_disk().await;
     let _sent = within(node.partition.enqueue(produce(batch(&["unsynced"])))).await.unwrap();
     let has_entry = || (cluster.partition(follower).status().next_offset == Offset::new(2)).then_some(());
     until("a follower has the entry", has_entry).await;
@@ -161,7 +161,7 @@ async fn a_restarted_leader_does_not_reuse_ids_of_lost_entries() {
 }
 
 /// A disk has lost synced writes, or an operator has restored an old copy.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_follower_that_lost_its_last_entries_gets_them_again() {
     let [leader, follower, third] = [1, 2, 3].map(NodeId::new);
     // With this election timeout, the leader remains the same.
@@ -180,7 +180,7 @@ async fn a_follower_that_lost_its_last_entries_gets_them_again() {
     assert_eq!(values(cluster.partition(follower), 0).await, names(11));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn acknowledged_batches_survive_a_power_cut_of_all_nodes() {
     let mut cluster = Cluster::new(3).await;
     for n in 0..20 {
@@ -200,7 +200,7 @@ async fn acknowledged_batches_survive_a_power_cut_of_all_nodes() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_isolated_leader_commits_nothing_and_its_tail_is_truncated() {
     let cluster = Cluster::new(3).await;
     cluster.append(batch(&["kept"])).await;
@@ -239,7 +239,7 @@ async fn an_isolated_leader_commits_nothing_and_its_tail_is_truncated() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn without_a_majority_nothing_is_acknowledged() {
     let mut cluster = Cluster::new(3).await;
     cluster.append(batch(&["kept"])).await;
@@ -267,7 +267,7 @@ async fn without_a_majority_nothing_is_acknowledged() {
     assert!(cluster.wait_in_sync().await >= Offset::new(2 + unsure));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_leader_without_quorum_stops_reporting_its_leadership() {
     let cluster = Cluster::new(3).await;
     cluster.append(batch(&["kept"])).await;
@@ -288,11 +288,11 @@ async fn a_leader_without_quorum_stops_reporting_its_leadership() {
     cluster.wait_in_sync().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn rejected_proposals_are_retried_with_pauses() {
     let cluster = Cluster::new(3).await;
     cluster.append(batch(&["kept"])).await;
-    // On a slow machine the old leader may already have resigned.
+    // After a late election, the old leader has already resigned.
     for _ in 0..20 {
         cluster.wait_in_sync().await;
         let old = cluster.leader().await;
@@ -317,7 +317,7 @@ async fn rejected_proposals_are_retried_with_pauses() {
     panic!("no proposal was rejected and retried");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_proposal_in_flight_is_answered_after_a_later_one_was_given_up() {
     let nodes = [1, 2, 3].map(NodeId::new);
     // The later proposal must be given up, after two seconds, while the leader still reports its leadership.
@@ -352,12 +352,12 @@ async fn a_leader_is_elected_on_slow_disks() {
 }
 
 /// The followers acknowledge all batches, so the leader would accept more until it runs out of memory.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_leader_whose_disk_does_not_respond_is_replaced() {
     let cluster = Cluster::new(3).await;
     cluster.append(batch(&["first"])).await;
     let slow = cluster.leader().await;
-    let blocked = cluster.nodes[&slow].disk.block(OpKind::Sync);
+    let blocked = cluster.nodes[&slow].stall_disk().await;
     let large = "x".repeat(1_000_000);
     // More than may wait for a disk.
     for _ in 0..40 {
@@ -369,12 +369,12 @@ async fn a_leader_whose_disk_does_not_respond_is_replaced() {
 }
 
 /// A node that leads many partitions would run out of memory, although each has few records.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_leader_whose_disk_does_not_respond_is_replaced_after_few_records() {
     let cluster = Cluster::new(3).await;
     cluster.append(batch(&["first"])).await;
     let slow = cluster.leader().await;
-    let blocked = cluster.nodes[&slow].disk.block(OpKind::Sync);
+    let blocked = cluster.nodes[&slow].stall_disk().await;
     retry("another node leads", async || {
         cluster.append(batch(&["small"])).await;
         (cluster.leader().await != slow).then_some(())
@@ -395,7 +395,7 @@ async fn the_first_leader_is_elected_soon_after_the_others_have_started() {
     assert!(since.elapsed() < Duration::from_secs(4), "{:?}", since.elapsed());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_silent_leader_is_forgotten_without_an_election() {
     let mut cluster = Cluster::new(3).await;
     cluster.append(batch(&["kept"])).await;
@@ -410,7 +410,7 @@ async fn a_silent_leader_is_forgotten_without_an_election() {
     assert!(matches!(outcome, Err(ProduceError::NotLeader { leader: None })), "{outcome:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_leader_that_receives_no_answers_is_replaced() {
     let cluster = Cluster::new(3).await;
     cluster.append(batch(&["kept"])).await;
@@ -448,7 +448,7 @@ async fn a_leader_whose_entries_do_not_arrive_is_replaced() {
     cluster.wait_in_sync().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_former_leader_serves_no_stale_linearizable_reads() {
     let cluster = Cluster::new(3).await;
     cluster.append(batch(&["kept"])).await;
@@ -468,7 +468,7 @@ async fn a_former_leader_serves_no_stale_linearizable_reads() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn acks_leader_does_not_wait_for_followers() {
     let cluster = Cluster::new(3).await;
     cluster.append(batch(&["kept"])).await;
@@ -486,7 +486,7 @@ async fn acks_leader_does_not_wait_for_followers() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn linearizable_reads_on_followers_see_acknowledged_records() {
     let cluster = Cluster::new(3).await;
     let leader = cluster.leader().await;
@@ -499,7 +499,7 @@ async fn linearizable_reads_on_followers_see_acknowledged_records() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_group_grows_from_one_to_three_to_five_under_load() {
     let mut cluster = Cluster::new(1).await;
     let mut written = 0;
@@ -532,7 +532,7 @@ async fn a_group_grows_from_one_to_three_to_five_under_load() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_new_replica_receives_all_existing_records() {
     let mut cluster = Cluster::with_small_segments(1).await;
     let leader = NodeId::new(1);
@@ -573,7 +573,7 @@ async fn a_new_replica_receives_all_existing_records() {
     assert!(!cluster.append(numbered(5, 0, 64, &["new"])).await.duplicate);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn add_learner_returns_once_the_learner_has_caught_up() {
     let mut cluster = Cluster::new(1).await;
     let leader = NodeId::new(1);
@@ -595,7 +595,7 @@ async fn add_learner_returns_once_the_learner_has_caught_up() {
     assert!(cluster.partition(learner).followers().is_empty(), "only the leader knows the followers");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_leader_that_has_removed_itself_makes_no_further_changes() {
     let cluster = Cluster::new(3).await;
     cluster.append(batch(&["a"])).await;
@@ -611,7 +611,7 @@ async fn a_leader_that_has_removed_itself_makes_no_further_changes() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_voter_is_only_removed_once_the_others_can_commit_without_it() {
     let mut cluster = Cluster::new(3).await;
     cluster.append(batch(&["0"])).await;
@@ -647,7 +647,7 @@ async fn a_new_leader_changes_the_members_once_it_can() {
     within(cluster.partition(new).add_learner(learner)).await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_unreachable_learner_blocks_only_its_own_addition() {
     let mut cluster = Cluster::new(1).await;
     let leader = NodeId::new(1);
@@ -674,7 +674,7 @@ async fn an_unreachable_learner_blocks_only_its_own_addition() {
     cluster.wait_in_sync().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn leadership_is_only_transferred_to_an_up_to_date_voter() {
     let mut cluster = Cluster::new(3).await;
     cluster.append(batch(&["0"])).await;
@@ -703,7 +703,7 @@ async fn leadership_is_only_transferred_to_an_up_to_date_voter() {
     assert!(matches!(refused, Err(RaftGroupError::NotLeader { .. })), "{refused:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_cancelled_change_of_voters_is_completed() {
     let mut cluster = Cluster::new(1).await;
     let leader = NodeId::new(1);
@@ -742,7 +742,7 @@ async fn refuses_requests(cluster: &Cluster, node: NodeId) -> bool {
     matches!(answer, Err(PeerError::Rejected { reason, .. }) if reason.contains("disk is full"))
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_follower_with_a_full_disk_does_not_block_the_group() {
     let cluster = Cluster::new(3).await;
     cluster.append(batch(&["0"])).await;
@@ -769,7 +769,7 @@ async fn a_follower_with_a_full_disk_does_not_block_the_group() {
 }
 
 /// Other nodes may not know the new leader yet. They only look for it after this answer.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_follower_with_a_full_disk_answers_that_it_does_not_lead() {
     let nodes = [1, 2, 3].map(NodeId::new);
     let [leader, full, _] = nodes;
@@ -802,7 +802,7 @@ async fn filled_cluster(value: &str) -> (Cluster, NodeId) {
 }
 
 /// The trims do not reach the follower, because it has no space for the batches before them.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_follower_with_a_full_disk_deletes_what_the_leader_has_deleted() {
     let value = "x".repeat(30_000);
     let (cluster, full) = filled_cluster(&value).await;
@@ -824,7 +824,7 @@ async fn a_follower_with_a_full_disk_deletes_what_the_leader_has_deleted() {
 }
 
 /// The snapshot needs a new segment, which may use the reserve.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_follower_with_a_full_disk_installs_a_snapshot() {
     let value = "x".repeat(30_000);
     let (cluster, full) = filled_cluster(&value).await;
@@ -851,7 +851,7 @@ async fn a_follower_with_a_full_disk_installs_a_snapshot() {
     cluster.wait_in_sync().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_follower_that_waits_for_disk_space_can_be_stopped() {
     let cluster = Cluster::new(3).await;
     cluster.append(batch(&["0"])).await;

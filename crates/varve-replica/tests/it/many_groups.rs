@@ -1,7 +1,7 @@
 //! Many groups on the same nodes: their heartbeats share frames, and each has its own leader.
 
 use crate::cluster::{retry, until};
-use crate::fixture::{batch, produce, within};
+use crate::fixture::{batch, env_without_threads, produce, within};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,8 +19,6 @@ use varve_types::{NodeId, PartitionId};
 
 /// Few enough for a debug build on a busy machine, in which openraft verifies its state after each step.
 const GROUPS: u64 = 45;
-/// Number of groups in the test with a failing node, in which leaders must not be lost for lack of CPU time.
-const GROUPS_FEW: u64 = 24;
 const NODES: [NodeId; 3] = [NodeId::new(1), NodeId::new(2), NodeId::new(3)];
 /// The kind of a heartbeat frame, and the position of the kind in a request. The count of heartbeats follows it.
 const HEARTBEATS: u8 = 8;
@@ -98,7 +96,7 @@ impl Nodes {
     }
 
     fn add(&mut self, number: NodeId) {
-        let env = Env { disk: Arc::new(FaultyDisk::new(number.get())), ..Env::real() };
+        let env = env_without_threads(&FaultyDisk::new(number.get()));
         let storage = Storage::open(&env, Path::new("/data"), StorageConfig::default()).unwrap();
         let network = Counting { network: self.network.of(number), counts: Arc::clone(&self.counts) };
         let peers = Peers::new(number, Arc::new(network), Arc::clone(&env.clock));
@@ -140,7 +138,7 @@ fn preferred(id: PartitionId) -> NodeId {
     NODES[(id.get() % 3) as usize]
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn heartbeats_of_many_groups_share_frames() {
     // The election timeout is long, so heartbeats alone must keep the first leader.
     let nodes = Nodes::start(GROUPS, RaftTiming { heartbeat_ms: 500, election_ms: 30_000 }).await;
@@ -162,9 +160,9 @@ async fn heartbeats_of_many_groups_share_frames() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn groups_of_a_failed_node_elect_new_leaders() {
-    let mut nodes = Nodes::start(GROUPS_FEW, RaftTiming { heartbeat_ms: 100, election_ms: 1_000 }).await;
+    let mut nodes = Nodes::start(GROUPS, RaftTiming { heartbeat_ms: 100, election_ms: 1_000 }).await;
     nodes.led().await;
     nodes.append_to_all().await;
     let dead = NODES[0];

@@ -157,7 +157,7 @@ async fn segments_that_could_not_be_deleted_are_deleted_after_a_restart() {
 
 /// openraft keeps the entries before the newest snapshot while it sends them, and each trim moves that snapshot further
 /// ahead of a slow follower.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_slow_follower_does_not_stop_retention() {
     let (cluster, permits) = Cluster::with_slow_follower(small_segments(Retention::default())).await;
     let [leader, fast, slow] = [1, 2, 3].map(NodeId::new);
@@ -194,7 +194,7 @@ fn for_a_week() -> PartitionSettings {
     small_segments(Retention { bytes: None, age_ms: Some(7 * DAY_MS) })
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_leader_with_a_wrong_clock_deletes_nothing_early() {
     let cluster = Cluster::with(3, for_a_week()).await;
     let value = "x".repeat(16 * 1024);
@@ -224,7 +224,7 @@ async fn a_leader_with_a_wrong_clock_deletes_nothing_early() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn all_replicas_delete_their_last_segment_if_its_records_have_expired() {
     let cluster = Cluster::with(3, for_a_week()).await;
     let value = "x".repeat(16 * 1024);
@@ -270,7 +270,7 @@ async fn a_follower_with_a_full_disk_deletes_its_last_segment() {
     until("the follower has deleted the record", || is_deleted().then_some(())).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn expired_records_of_an_idle_partition_are_deleted_after_a_restart() {
     let mut cluster = Cluster::with(3, for_a_week()).await;
     cluster.append(batch(&["old"])).await;

@@ -1,6 +1,6 @@
 //! Groups over sockets.
 
-use crate::cluster::until;
+use crate::cluster::{retry, until};
 use crate::command_log::{LONG, Sum};
 use crate::fixture::{batch, produce, values, within};
 use bytes::Bytes;
@@ -71,9 +71,10 @@ impl Host {
     }
 
     fn group(&self, voters: &[u64]) -> RaftSettings {
-        let timing = RaftTiming { heartbeat_ms: 50, election_ms: 300 };
+        // Sockets need real time, in which a busy machine must not cause an election.
+        let timing = RaftTiming { heartbeat_ms: 50, election_ms: 20_000 };
         let voters = voters.iter().copied().map(NodeId::new).collect();
-        RaftSettings { timing, voters, ..RaftSettings::default() }
+        RaftSettings { timing, voters, first_leader: Some(NodeId::new(1)), ..RaftSettings::default() }
     }
 
     async fn partition(&self, voters: &[u64]) -> Partition {
@@ -131,21 +132,25 @@ async fn three(addresses: &Addresses) -> Vec<Node> {
 }
 
 async fn append(nodes: &[Node], value: &str) -> Offset {
-    loop {
+    retry("a leader has appended the batch", async || {
         for node in nodes {
             match within(node.partition.produce(produce(batch(&[value])))).await {
-                Ok(produced) => return produced.first_offset.unwrap(),
+                Ok(produced) => return Some(produced.first_offset.unwrap()),
                 Err(ProduceError::NotLeader { .. }) => {}
                 Err(error) => panic!("{error}"),
             }
         }
-        tokio::task::yield_now().await;
-    }
+        None
+    })
+    .await
 }
 
-/// The position of the leader.
+/// The position of the leader, once all nodes know it.
 async fn leader(nodes: &[Node]) -> usize {
-    let leads = |node: &Node| node.partition.progress().leader == Some(NodeId::new(node.host.number));
+    let leads = |leader: &Node| {
+        let number = NodeId::new(leader.host.number);
+        nodes.iter().all(|node| node.partition.progress().leader == Some(number))
+    };
     until("a leader is known", || nodes.iter().position(leads)).await
 }
 
@@ -220,16 +225,11 @@ async fn leadership_is_transferred_over_sockets() {
     for _ in 0..3 {
         let old = leader(&nodes).await;
         let new = (old + 1) % 3;
+        let number = NodeId::new(nodes[new].host.number);
         // It becomes eligible once it has answered this leader.
-        let moved = async {
-            while nodes[old].partition.transfer_leadership(NodeId::new(nodes[new].host.number)).await.is_err()
-            {
-                tokio::task::yield_now().await;
-            }
-        };
-        within(moved).await;
+        let transfer = async || within(nodes[old].partition.transfer_leadership(number)).await.ok();
+        retry("the transfer is accepted", transfer).await;
         until("the new node leads", || {
-            let number = NodeId::new(nodes[new].host.number);
             (nodes[new].partition.progress().leader == Some(number)).then_some(())
         })
         .await;

@@ -53,7 +53,8 @@ async fn acks_none_does_not_wait() {
 
 #[tokio::test]
 async fn a_failed_sync_is_not_acknowledged_and_stops_the_partition() {
-    let fixture = Fixture::new();
+    // No other thread may be about to sync something else.
+    let fixture = Fixture::single_threaded();
     let partition = fixture.partition().await;
     append(&partition, batch(&["kept"])).await.unwrap();
     fixture.fail_next_sync().await;
