@@ -9,9 +9,11 @@ use tokio::time::timeout;
 use varve_api::v1;
 use varve_env::disk::{Disk, FaultyDisk, OpKind};
 use varve_server::{ClusterError, Node, StartError};
-use varve_types::{Batch, Compression, Reason};
+use varve_types::{Batch, Reason};
 
-use crate::support::{TOPIC, batch, consume_from, encoded, env_on, segments, stream_from, values, within};
+use crate::support::{
+    TOPIC, consume_from, env_on, idempotent_batch, new_producer_id, segments, stream_from, values, within,
+};
 use crate::test_cluster::{TestCluster, unforwarded, until};
 
 const BATCHES: u64 = 40;
@@ -29,7 +31,7 @@ pub(crate) async fn start_with_records() -> (TestCluster, usize) {
     };
     cluster.create_topic(request).await;
     for number in 0..BATCHES {
-        cluster.produce_request(1, encoded(&filled(number as u8, 4000))).await;
+        cluster.produce_batch(1, &filled(number as u8, 4000)).await;
     }
     for number in 1..=3 {
         cluster.stored(number, BATCHES * RECORDS).await;
@@ -41,7 +43,7 @@ pub(crate) async fn start_with_records() -> (TestCluster, usize) {
 /// A batch of records that consist of one byte.
 fn filled(byte: u8, record_bytes: usize) -> Batch {
     let value = vec![byte; record_bytes];
-    batch(&[value.as_slice(); RECORDS as usize], Compression::None)
+    idempotent_batch(new_producer_id(), &[value.as_slice(); RECORDS as usize])
 }
 
 /// Damages a byte in the middle of a sealed segment.
@@ -432,7 +434,7 @@ async fn failed_replica_is_opened_again() {
     cluster.kill(away);
     // More than the cache holds, so that the leader must read from the disk.
     for number in 0..8 {
-        cluster.produce_request(leader, encoded(&filled(number, 250_000))).await;
+        cluster.produce_batch(leader, &filled(number, 250_000)).await;
     }
     let last = (BATCHES + 8) * RECORDS;
     cluster.stored(other, last).await;

@@ -1,9 +1,8 @@
 //! Nodes that replace others get every record.
 
 use varve_api::v1;
-use varve_types::Compression;
 
-use crate::support::{TOPIC, batch, encoded, within};
+use crate::support::{TOPIC, idempotent_batch, within};
 use crate::test_cluster::{TestCluster, until};
 
 const BATCHES: u64 = 200;
@@ -21,7 +20,7 @@ fn numbered(number: u64) -> varve_types::Batch {
         bytes.extend_from_slice(&state.to_le_bytes());
     }
     let records: Vec<&[u8]> = bytes.chunks(BATCH_BYTES / RECORDS).collect();
-    batch(&records, Compression::None)
+    idempotent_batch(number as i64, &records)
 }
 
 /// A cluster of three on real directories, with a topic that retention has trimmed. Also returns the end offset.
@@ -44,7 +43,7 @@ async fn start_trimmed() -> (TestCluster, u64) {
         })
         .await;
     for number in 0..BATCHES {
-        let first = cluster.produce_request(1, encoded(&numbered(number))).await;
+        let first = cluster.produce_batch(1, &numbered(number)).await;
         assert_eq!(first, number * RECORDS as u64);
     }
     let end = BATCHES * RECORDS as u64;

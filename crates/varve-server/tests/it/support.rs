@@ -5,6 +5,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 use varve_api::status::{code, from_status};
 
@@ -19,7 +20,9 @@ use varve_api::v1::log_service_client::LogServiceClient;
 use varve_env::Env;
 use varve_env::disk::{CrashMode, FaultyDisk};
 use varve_server::{Node, NodeConfig};
-use varve_types::{ApiError, Batch, BatchBuilder, Compression, Reason, Timestamp};
+use varve_types::{
+    ApiError, Batch, BatchBuilder, Compression, ProducerEpoch, ProducerId, Reason, Sequence, Timestamp,
+};
 
 /// Deadline for expected events. A passing test never waits this long.
 pub(crate) const SOON: Duration = Duration::from_secs(60);
@@ -195,7 +198,23 @@ pub(crate) fn encoded(batch: &Batch) -> v1::ProduceRequest {
 
 /// A batch of records with these values.
 pub(crate) fn batch(values: &[&[u8]], compression: Compression) -> Batch {
-    let mut builder = BatchBuilder::new(compression);
+    fill(BatchBuilder::new(compression), values)
+}
+
+/// The first batch of an idempotent producer.
+pub(crate) fn idempotent_batch(producer_id: i64, values: &[&[u8]]) -> Batch {
+    let mut builder = BatchBuilder::new(Compression::None);
+    builder.producer(ProducerId::new(producer_id), ProducerEpoch::new(0), Sequence::new(0));
+    fill(builder, values)
+}
+
+/// An id that no other producer has. It is not requested from a node, because the controller may have no majority.
+pub(crate) fn new_producer_id() -> i64 {
+    static NEXT: AtomicI64 = AtomicI64::new(1 << 40);
+    NEXT.fetch_add(1, Ordering::Relaxed)
+}
+
+fn fill(mut builder: BatchBuilder, values: &[&[u8]]) -> Batch {
     for value in values {
         builder.push(Timestamp::new(1_700_000_000_000), Some(b"key"), Some(value), &[]).unwrap();
     }

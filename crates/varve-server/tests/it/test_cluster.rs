@@ -25,8 +25,11 @@ use varve_gossip::{MemoryNetwork, Tags};
 use varve_server::export::Exporter;
 use varve_server::export::testing::readable_metrics;
 use varve_server::{Discovery, Node, NodeConfig, StartError};
+use varve_types::{Batch, Reason};
 
-use crate::support::{SOON, TOPIC, config, connect, consume_from, env_on, text, values, within};
+use crate::support::{
+    SOON, TOPIC, config, connect, consume_from, encoded, env_on, new_producer_id, text, values, within,
+};
 use crate::switchboard::Switchboard;
 
 /// Interval between two checks of a condition.
@@ -339,20 +342,33 @@ impl TestCluster {
         .await;
     }
 
-    /// Produces one record through any node. Retries if it was certainly not appended.
+    /// Produces one record through any node, exactly once, and returns its offset.
     pub(crate) async fn produce(&self, number: usize, value: &str) -> u64 {
         self.produce_request(number, values(&[value])).await
     }
 
-    /// The same with any request.
+    /// The same with any request that has records.
     pub(crate) async fn produce_request(&self, number: usize, request: v1::ProduceRequest) -> u64 {
+        let producer =
+            v1::ProducerState { producer_id: new_producer_id(), producer_epoch: 0, first_sequence: 0 };
+        self.produce_idempotently(number, v1::ProduceRequest { producer: Some(producer), ..request }).await
+    }
+
+    /// The same with the batch of an idempotent producer.
+    pub(crate) async fn produce_batch(&self, number: usize, batch: &Batch) -> u64 {
+        assert!(batch.producer().is_some(), "a retry could append the batch twice");
+        self.produce_idempotently(number, encoded(batch)).await
+    }
+
+    /// Also retries after an unknown outcome, because a busy machine can cause an election at any time.
+    async fn produce_idempotently(&self, number: usize, request: v1::ProduceRequest) -> u64 {
         let mut log = self.member(number).log.clone();
         let produced = until(async || {
             let produced = log.produce(request.clone()).await;
             if let Err(status) = &produced {
                 let error = from_status(status);
-                assert!(!error.reason.may_have_happened(), "{error}");
-                assert_eq!(code(error.reason), Code::Unavailable, "{error}");
+                let is_refused = !error.reason.may_have_happened() && code(error.reason) == Code::Unavailable;
+                assert!(is_refused || error.reason == Reason::CommitUnknown, "{error}");
             }
             (produced.is_ok(), produced)
         })
