@@ -652,6 +652,8 @@ mod tests {
         let mut port = Mux::start(listener, MuxLimits::default(), None).unwrap();
 
         let mut stream = TcpStream::connect(port.local_addr()).await.unwrap();
+        // Otherwise a later request waits for TCP's acknowledgement of this one, while the paused time runs ahead.
+        stream.set_nodelay(true).unwrap();
         stream.write_all_buf(&mut fetch(max_wait_ms)).await.unwrap();
         let accepted = port.next().await.unwrap().connection;
         let caller = Caller::Client { subject: "alice".into(), addr: accepted.peer_addr() };
@@ -699,7 +701,6 @@ mod tests {
     async fn large_request_that_trickles_in_releases_its_memory() {
         let mut client = send_fetch(None, 0).await;
         read_answer(&mut client.stream).await;
-        client.stream.set_nodelay(true).unwrap();
         client.stream.write_u32(KAFKA_PRODUCE_BYTES_MAX as u32).await.unwrap();
         client.stream.write_all(&[0, ApiKey::Produce as u8, 0, VERSION as u8]).await.unwrap();
         let budget = &client.node.broker.produce_budget;
