@@ -198,7 +198,9 @@ impl ReplicaStore {
             Ok(Ok(Err(error))) => {
                 tracing::warn!(partition_id = %id, %error, "the controller refused the report of a damaged replica");
             }
-            Ok(Err(_)) | Err(_) => {}
+            Ok(Err(_)) | Err(_) => {
+                tracing::warn!(partition_id = %id, "cannot report a damaged replica: the controller does not answer");
+            }
         }
     }
 
