@@ -334,7 +334,7 @@ impl Partition {
     }
 
     /// The damage that was found in the log since it was opened, if any. The replica continues until its owner stops it,
-    /// or until openraft needs a damaged entry.
+    /// or until openraft needs a damaged entry. The only voter also continues if it cannot read an entry for a learner.
     #[must_use]
     pub fn damage(&self) -> Option<Damage> {
         self.log().damage()
@@ -417,6 +417,13 @@ impl Partition {
     #[must_use]
     pub fn is_voter(&self) -> bool {
         self.group().is_voter()
+    }
+
+    /// The other voter, if this replica is one of exactly two, and no change of the voters has reached it. The group can
+    /// then commit nothing without this replica, not even such a change.
+    #[must_use]
+    pub fn only_other_voter(&self) -> Option<NodeId> {
+        self.group().only_other_voter()
     }
 
     /// Whether the replica has stopped, by request or after a failure.

@@ -254,8 +254,13 @@ impl MembershipManager {
         let wanted: BTreeSet<NodeId> = placement.replicas.iter().copied().collect();
         // A change waits for all new nodes, and for a majority of the future voters.
         let can_copy_to = |node: &NodeId| alive.contains(node) && !full.contains(node);
-        let can_complete = wanted.iter().all(|node| members.voters.contains(node) || can_copy_to(node))
-            && wanted.intersection(alive).count() * 2 > wanted.len();
+        let can_complete = if partition.damage().is_some() {
+            // A damaged log cannot be copied, so the change only removes the learners.
+            !members.learners.is_empty()
+        } else {
+            wanted.iter().all(|node| members.voters.contains(node) || can_copy_to(node))
+                && wanted.intersection(alive).count() * 2 > wanted.len()
+        };
         if let Some((generation, task)) = self.changing.get(&id) {
             // A change that waits for a failed node or a full disk would hold up others.
             if *generation != placement.generation || !can_complete {
@@ -269,8 +274,7 @@ impl MembershipManager {
         if is_changed && wanted.contains(&this) {
             return members.committed;
         }
-        // A leader stops when it has to copy a damaged entry.
-        if self.active_changes() < CHANGES_MAX && can_complete && partition.damage().is_none() {
+        if self.active_changes() < CHANGES_MAX && can_complete {
             let partition = partition.clone();
             let forwarder = self.forwarder.clone();
             let task = self.change_tasks.spawn(async move {
@@ -440,7 +444,7 @@ fn successors(
 }
 
 /// Makes `wanted` the voters of a group: new nodes first become learners, and then all voters change together. Returns
-/// false if another node has to lead first.
+/// false if another node has to lead first, or this replica is damaged.
 async fn change_members(
     this: NodeId,
     partition: &Partition,
@@ -448,13 +452,19 @@ async fn change_members(
     forwarder: &Forwarder,
 ) -> Result<bool, RaftGroupError> {
     let members = partition.members();
+    let is_damaged = partition.damage().is_some();
     // First, because the leader copies its log to all learners, and the controller may have replaced a slow one.
-    for node in members.learners.iter().filter(|node| !wanted.contains(*node)) {
+    for node in members.learners.iter().filter(|node| is_damaged || !wanted.contains(*node)) {
         partition.remove_learner(*node).await?;
     }
     // All at the same time, so that an unreachable node does not delay the copies of the others.
     let new_nodes = wanted.iter().filter(|node| !members.voters.contains(*node));
-    try_join_all(new_nodes.map(|node| partition.add_learner(*node))).await?;
+    let copies = try_join_all(new_nodes.map(|node| partition.add_learner(*node)));
+    tokio::select! {
+        biased;
+        () = damage_found(partition) => return Ok(false),
+        copied = copies => copied?,
+    };
     if !wanted.contains(&this) {
         // This node has to leave, so another one becomes the leader, and then changes the members: one that votes
         // already, or else a new one.
@@ -487,6 +497,13 @@ async fn change_members(
         partition.change_voters(wanted).await?;
     }
     Ok(true)
+}
+
+/// Returns once the replica is known to be damaged.
+async fn damage_found(partition: &Partition) {
+    while partition.damage().is_none() {
+        sleep(ROUND_INTERVAL).await;
+    }
 }
 
 #[cfg(test)]

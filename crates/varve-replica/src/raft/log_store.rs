@@ -1,5 +1,6 @@
 //! openraft's log storage, implemented by a partition's log and the node's vote store.
 
+use super::membership::is_sole_voter;
 use super::types::{LogEntry, RaftLogId, RaftVote, Types, from_raft, to_raft};
 use super::workarounds::heartbeat_cache::CacheInvalidator;
 use super::workarounds::slow_votes::ElectionPause;
@@ -36,6 +37,8 @@ const SLOW_DISK_TIME_MAX: Duration = Duration::from_secs(1);
 /// How long new entries wait until the snapshot of the entries before them is installed, unless the disk does not
 /// respond.
 const SNAPSHOT_TIME_MAX: Duration = Duration::from_secs(30);
+/// Pause before the only voter reads a damaged entry for a learner again.
+const DAMAGED_READ_PAUSE: Duration = Duration::from_secs(1);
 /// Number of traces that a leader remembers for its followers. Followers record no spans for older entries.
 const TRACES_MAX: usize = 64;
 
@@ -426,6 +429,16 @@ impl LogReader {
         futures::StreamExt::flat_map(chunks, stream::iter)
     }
 
+    /// Whether this is the only voter of a partition, and is damaged. Nothing can replace it, so it has to continue.
+    fn is_damaged_sole_voter(&self) -> bool {
+        let membership = self.log.end_state().membership;
+        let is_own =
+            |vote: RaftVote| is_sole_voter(membership.as_ref(), NodeId::new(vote.leader_id.voted_for));
+        self.group != PartitionId::CONTROLLER
+            && self.log.damage().is_some()
+            && self.vote().is_some_and(is_own)
+    }
+
     /// The durable vote.
     fn vote(&self) -> Option<RaftVote> {
         let vote = self.votes.get(self.group)?;
@@ -479,8 +492,16 @@ impl RaftLogReader<Types> for LogReader {
         Ok(entries)
     }
 
+    /// Called by a leader for the entries that it sends. An error stops the replica. Without entries, openraft sends a
+    /// heartbeat and asks again, although its documentation forbids that result.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<LogEntry>> {
-        self.entries(Index::new(start), Index::new(end), READ_BYTES_MAX).await
+        match self.entries(Index::new(start), Index::new(end), READ_BYTES_MAX).await {
+            Err(_) if self.is_damaged_sole_voter() => {
+                tokio::time::sleep(DAMAGED_READ_PAUSE).await;
+                Ok(Vec::new())
+            }
+            read => read,
+        }
     }
 
     /// Called for committed entries. openraft collects the result in memory before it passes it to the state machine.

@@ -355,15 +355,22 @@ async fn leader_that_has_just_lost_its_majority_continues_alone() {
     assert_eq!(cluster.produce(leader, "afterwards").await, 1);
 }
 
-/// Reduces the number of replicas to two. Returns the leader.
-async fn keep_two_replicas(cluster: &TestCluster) -> usize {
+async fn set_replication_factor(cluster: &TestCluster, factor: u32) {
     let mut admin = cluster.any().cluster.clone();
-    let two =
-        v1::AlterTopicRequest { name: TOPIC.to_owned(), replication_factor: Some(2), ..Default::default() };
-    within(admin.alter_topic(two)).await.unwrap();
+    let request = v1::AlterTopicRequest {
+        name: TOPIC.to_owned(),
+        replication_factor: Some(factor),
+        ..Default::default()
+    };
+    within(admin.alter_topic(request)).await.unwrap();
+}
+
+/// Reduces the number of replicas. Returns the leader.
+async fn keep_replicas(cluster: &TestCluster, count: u32) -> usize {
+    set_replication_factor(cluster, count).await;
     let _partition = until(async || {
         let partition = cluster.describe(TOPIC).await.partitions.remove(0);
-        (partition.replicas.len() == 2 && partition.leaving.is_empty(), partition)
+        (partition.replicas.len() == count as usize && partition.leaving.is_empty(), partition)
     })
     .await;
     cluster.leader().await
@@ -385,7 +392,7 @@ async fn check_repair_of_two(cluster: &TestCluster, damaged: usize) {
 #[tokio::test(flavor = "multi_thread")]
 async fn damaged_replica_of_two_is_replaced_after_a_crash() {
     let (mut cluster, _) = start_with_records().await;
-    let damaged = keep_two_replicas(&cluster).await;
+    let damaged = keep_replicas(&cluster, 2).await;
     cluster.kill(damaged);
     damage(&cluster.disks[&damaged]);
     cluster.join(damaged).await;
@@ -395,10 +402,61 @@ async fn damaged_replica_of_two_is_replaced_after_a_crash() {
 #[tokio::test(flavor = "multi_thread")]
 async fn damaged_replica_of_two_is_replaced_after_a_read() {
     let (mut cluster, _) = start_with_records().await;
-    let damaged = keep_two_replicas(&cluster).await;
+    let damaged = keep_replicas(&cluster, 2).await;
     restart_with_damage(&mut cluster, damaged).await;
     read_up_to_damage(&cluster, damaged).await;
     check_repair_of_two(&cluster, damaged).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn damaged_replica_of_two_is_replaced_while_a_third_is_added() {
+    let (mut cluster, _) = start_with_records().await;
+    let damaged = keep_replicas(&cluster, 2).await;
+    restart_with_damage(&mut cluster, damaged).await;
+    cluster.transfer(TOPIC, 0, damaged).await;
+    set_replication_factor(&cluster, 3).await;
+    let mut log = cluster.member(damaged).log.clone();
+    until(async || {
+        let replicas = cluster.describe(TOPIC).await.partitions.remove(0).replicas;
+        let health = cluster.health(damaged).await;
+        if replicas.len() == 3 && health.moving_partitions == 0 {
+            // On a slow machine, the intact replica may have been elected, and have made the copy.
+            drop(log.consume(unforwarded(consume_from(0))).await);
+        }
+        (quarantined(&cluster.disks[&damaged]), health)
+    })
+    .await;
+    cluster.until_healthy().await;
+    assert_eq!(cluster.produce(damaged, "afterwards").await, BATCHES * RECORDS);
+    assert_replicas_are_identical(&cluster, BATCHES * RECORDS + 1).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_replica_continues_if_its_copy_finds_damage() {
+    let (mut cluster, _) = start_with_records().await;
+    let only = keep_replicas(&cluster, 1).await;
+    restart_with_damage(&mut cluster, only).await;
+    set_replication_factor(&cluster, 3).await;
+    // After the restart, the copy finds the damage again.
+    for offset in BATCHES * RECORDS..BATCHES * RECORDS + 2 {
+        until(async || {
+            let health = cluster.health(only).await;
+            let names_it =
+                |problem: &String| problem.contains(TOPIC) && problem.contains("has damaged records");
+            (health.problems.iter().any(names_it), health)
+        })
+        .await;
+        assert_eq!(cluster.produce(only, "afterwards").await, offset);
+        let mut log = cluster.member(only).log.clone();
+        let _read = until(async || {
+            let read = log.consume(consume_from(offset)).await;
+            (read.as_ref().is_ok_and(|read| read.get_ref().records.len() == 1), read)
+        })
+        .await;
+        cluster.stop(only).await;
+        cluster.join(only).await;
+    }
+    assert!(!quarantined(&cluster.disks[&only]));
 }
 
 /// The replica must not vote before it has the records again.
