@@ -2562,7 +2562,7 @@ pub mod cluster_service_client {
                 .insert(GrpcMethod::new("varve.v1.ClusterService", "TrimTopic"));
             self.inner.unary(req, path, codec).await
         }
-        /// CreateUser creates a user with a password, for Kafka clients that have no
+        /// CreateUser creates a user with a password, for clients that have no
         /// certificate. Errors: INVALID_REQUEST, USER_EXISTS, QUOTA, and CHANGE_REFUSED
         /// if the server does not use TLS.
         pub async fn create_user(
@@ -2898,7 +2898,7 @@ pub mod cluster_service_server {
         > {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
-        /// CreateUser creates a user with a password, for Kafka clients that have no
+        /// CreateUser creates a user with a password, for clients that have no
         /// certificate. Errors: INVALID_REQUEST, USER_EXISTS, QUOTA, and CHANGE_REFUSED
         /// if the server does not use TLS.
         async fn create_user(
