@@ -182,8 +182,6 @@ pub(crate) struct ReplicaReport {
     pub(crate) is_damaged: bool,
     /// Whether it votes in its group; `None` if it does not participate.
     pub(crate) votes: Option<bool>,
-    /// The other voter, if it is one of two, and no change of the voters has reached it.
-    pub(crate) only_other_voter: Option<NodeId>,
     /// The term in which it leads its group; `None` if it does not lead.
     pub(crate) leads: Option<Term>,
     /// Term and index of its last entry. Of several replicas, the one with the greatest has all committed records that
@@ -213,8 +211,7 @@ impl ReplicaReport {
         let leads = (progress.leader == Some(this)).then_some(progress.term);
         let has_failed = status.damage.is_some();
         let last = status.last.map(|last| (last.term, last.index));
-        let only_other_voter = replica.only_other_voter();
-        Self { size: Some(size), has_failed, is_damaged: false, votes, only_other_voter, leads, last }
+        Self { size: Some(size), has_failed, is_damaged: false, votes, leads, last }
     }
 }
 

@@ -419,13 +419,6 @@ impl Partition {
         self.group().is_voter()
     }
 
-    /// The other voter, if this replica is one of exactly two, and no change of the voters has reached it. The group can
-    /// then commit nothing without this replica, not even such a change.
-    #[must_use]
-    pub fn only_other_voter(&self) -> Option<NodeId> {
-        self.group().only_other_voter()
-    }
-
     /// Whether the replica has stopped, by request or after a failure.
     #[must_use]
     pub fn has_stopped(&self) -> bool {

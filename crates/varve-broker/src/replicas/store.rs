@@ -185,24 +185,14 @@ impl ReplicaStore {
         let Some(placement) = self.view.state().placement(id).cloned() else { return };
         let answers = placement.hosting().filter(|node| *node != this).map(|node| async move {
             let report = self.forwarder.describe_replica(node, id).await?;
-            (report.votes == Some(true) && !report.has_failed).then_some((node, report))
+            (report.votes == Some(true) && !report.has_failed).then_some(node)
         });
-        let reports: Vec<_> = join_all(answers).await.into_iter().flatten().collect();
-        let intact: Vec<NodeId> = reports.iter().map(|(node, _)| *node).collect();
-        // During a change of a group of two, the metadata do not show whether the other replica has all committed
-        // entries, but its own log does. A node that was no member before the change may have an outdated log.
-        let survivor = reports.iter().find(|(node, report)| {
-            placement.previous.contains(node) && report.only_other_voter == Some(this)
-        });
-        let command = if placement.can_continue_with(&intact) {
-            Command::Report { node: this, leading: Vec::new(), damaged: vec![id] }
-        } else if let Some(&(replica, _)) = survivor {
-            let generation = placement.generation;
-            Command::RecoverPartition { partition: id, replica, non_voters: vec![this], generation }
-        } else {
+        let intact: Vec<NodeId> = join_all(answers).await.into_iter().flatten().collect();
+        if !placement.can_continue_with(&intact) {
             tracing::error!(partition_id = %id, ?intact, "a damaged replica cannot be replaced: too few intact ones are running");
             return;
-        };
+        }
+        let command = Command::Report { node: this, leading: Vec::new(), damaged: vec![id] };
         match timeout(DAMAGE_REPORT_TIMEOUT, self.view.metadata.propose(command)).await {
             Ok(Ok(Ok(_))) => tracing::warn!(partition_id = %id, "partition will be copied from another node"),
             Ok(Ok(Err(error))) => {

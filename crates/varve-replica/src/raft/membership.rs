@@ -284,16 +284,6 @@ impl RaftGroup {
         voters.any(|node| node == self.node().get()) && !self.rejoin.is_rejoining()
     }
 
-    /// The other voter, if the newest membership has this node and one more, and is not joint. It is taken from the log,
-    /// because openraft's metrics can lag behind what this node has acknowledged.
-    pub(crate) fn only_other_voter(&self) -> Option<NodeId> {
-        let membership = decode(&self.log().end_state().membership?.body)?;
-        let [voters] = membership.get_joint_config().as_slice() else { return None };
-        let this = self.node().get();
-        let other = voters.iter().copied().find(|voter| *voter != this)?;
-        (*voters == BTreeSet::from([this, other])).then_some(NodeId::new(other))
-    }
-
     fn require_leadership(&self) -> Result<Term, RaftGroupError> {
         if self.has_stopped() {
             return Err(RaftGroupError::Stopped);

@@ -409,29 +409,6 @@ async fn damaged_replica_of_two_is_replaced_after_a_read() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn damaged_replica_of_two_is_replaced_while_a_third_is_added() {
-    let (mut cluster, _) = start_with_records().await;
-    let damaged = keep_replicas(&cluster, 2).await;
-    restart_with_damage(&mut cluster, damaged).await;
-    cluster.transfer(TOPIC, 0, damaged).await;
-    set_replication_factor(&cluster, 3).await;
-    let mut log = cluster.member(damaged).log.clone();
-    until(async || {
-        let replicas = cluster.describe(TOPIC).await.partitions.remove(0).replicas;
-        let health = cluster.health(damaged).await;
-        if replicas.len() == 3 && health.moving_partitions == 0 {
-            // On a slow machine, the intact replica may have been elected, and have made the copy.
-            drop(log.consume(unforwarded(consume_from(0))).await);
-        }
-        (quarantined(&cluster.disks[&damaged]), health)
-    })
-    .await;
-    cluster.until_healthy().await;
-    assert_eq!(cluster.produce(damaged, "afterwards").await, BATCHES * RECORDS);
-    assert_replicas_are_identical(&cluster, BATCHES * RECORDS + 1).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn only_replica_continues_if_its_copy_finds_damage() {
     let (mut cluster, _) = start_with_records().await;
     let only = keep_replicas(&cluster, 1).await;
