@@ -311,24 +311,24 @@ async fn unread_answers_with_large_batches_take_limited_memory() {
         values(&client.receive::<FetchRequest>(BY_NAME).await.responses[0].partitions[0]).len()
     };
     let mut unread = Vec::new();
+    let mut empty_answers = 0;
+    // A single empty answer proves nothing: the previous one may not have released its memory yet. And a read of the
+    // whole batch may be that of the last connection, which has memory for it.
     until(async || {
-        assert!(unread.len() < UNREAD_MAX, "the server holds more and more batches");
-        let mut other = connect_with_small_buffer(&node).await;
-        other.send(BY_NAME, &request).await;
-        unread.push(other);
-        (count_records().await == 0, unread.len())
-    })
-    .await;
-
-    // Soon, the batch is no longer cached.
-    let read_bytes = until(async || {
+        if empty_answers == 0 {
+            assert!(unread.len() < UNREAD_MAX, "the server holds more and more batches");
+            let mut other = connect_with_small_buffer(&node).await;
+            other.send(BY_NAME, &request).await;
+            unread.push(other);
+        }
         let before = node.disk.read_bytes();
-        let records = count_records().await;
-        let bytes = node.disk.read_bytes() - before;
-        (records == 0 && bytes > 0, bytes)
+        empty_answers = if count_records().await == 0 { empty_answers + 1 } else { 0 };
+        let read_bytes = node.disk.read_bytes() - before;
+        // Soon, the batch is no longer cached. Without memory, only its header is read then.
+        let has_read_header = (1..1_000_000).contains(&read_bytes);
+        (empty_answers > 1 && has_read_header, (unread.len(), read_bytes))
     })
     .await;
-    assert!(read_bytes < 1_000_000, "a batch was read without memory");
 
     let mut waiting = waiting_consumers(&node, 3, 0).await;
     if cfg!(target_os = "linux") {
