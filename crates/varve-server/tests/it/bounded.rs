@@ -330,15 +330,22 @@ async fn streams_wait_while_incomplete_batches_use_the_memory_of_their_client() 
     for _ in 0..4 {
         begun.push(begin_batch(&node).await);
     }
+    // Single requests do not wait. Unlike a late answer, their refusal shows that the batches have begun to arrive.
+    let mut log = LogServiceClient::new(connect(&node).await);
+    let single = until(async || {
+        let produced = log.produce(values(&["y"])).await;
+        (produced.is_err(), produced)
+    })
+    .await;
+    refused(single, Reason::Overloaded);
+
     let mut waiting = Box::pin(stream_one(&node));
     let deadline = tokio::time::Instant::now() + SOON / 2;
     while tokio::time::timeout(Duration::from_millis(500), &mut waiting).await.is_ok() {
         assert!(tokio::time::Instant::now() < deadline, "the limit is never reached");
         waiting = Box::pin(stream_one(&node));
     }
-    // Single requests do not wait.
-    let mut log = LogServiceClient::new(connect(&node).await);
-    refused(within(log.produce(values(&["y"]))).await, Reason::Overloaded);
+
     drop(begun);
     let answer = within(waiting).await;
     assert!(matches!(answer.result, Some(v1::produce_stream_response::Result::Ack(_))), "{answer:?}");

@@ -55,7 +55,7 @@ async fn watch_servers_sends_a_heartbeat_each_second() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unforwarded_request_fails_with_the_leader_address() {
-    let cluster = TestCluster::three_with_topic().await;
+    let cluster = TestCluster::three_with_stable_leader().await;
     let leader = cluster.leader().await;
     let follower = (1..=3).find(|number| *number != leader).unwrap();
     // The topic is created before each replica has heard from the leader.
@@ -70,7 +70,7 @@ async fn unforwarded_request_fails_with_the_leader_address() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn produce_stream_through_a_follower_keeps_its_order() {
-    let cluster = TestCluster::three_with_topic().await;
+    let cluster = TestCluster::three_with_stable_leader().await;
     let leader = cluster.leader().await;
     let follower = (1..=3).find(|number| *number != leader).unwrap();
     stream_in_order(&cluster, follower).await;
@@ -417,8 +417,16 @@ async fn leadership_is_not_transferred_to_a_replica_that_lags() {
     let request = |to| v1::TransferLeadershipRequest { topic: TOPIC.to_owned(), to, ..Default::default() };
     let error = refused(within(admin.transfer_leadership(request(Some(1)))).await, Reason::ChangeRefused);
     assert!(!error.message.contains("was asked to lead"), "{error}");
-    let led = within(admin.transfer_leadership(request(None))).await.expect("another replica leads");
-    assert_eq!(led.get_ref().leader, 2);
+    // Refused while node 2 is slow to answer.
+    let led = until(async || {
+        let led = admin.transfer_leadership(request(None)).await;
+        if let Err(status) = &led {
+            assert!(!from_status(status).message.contains("node 1 was asked to lead"), "{status}");
+        }
+        (led.is_ok(), led)
+    })
+    .await;
+    assert_eq!(led.unwrap().get_ref().leader, 2);
     drop(blocked);
 }
 

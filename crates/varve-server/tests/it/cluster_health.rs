@@ -35,7 +35,10 @@ async fn lagging_replica_is_reported_with_its_lag() {
     for number in [1, 2] {
         let health = until(async || {
             let health = cluster.health(number).await;
-            (health.lagging_replicas == 1 && !health.healthy, health)
+            // A measurement can be older than the last record.
+            let mut lagging = health.servers.iter().flat_map(|server| &server.lagging);
+            let is_current = lagging.any(|replica| replica.offsets >= 3);
+            (health.lagging_replicas == 1 && !health.healthy && is_current, health)
         })
         .await;
         let lagging = health
@@ -58,8 +61,11 @@ async fn lagging_replica_is_reported_with_its_lag() {
 async fn too_few_servers_for_the_replication_factor_is_a_warning() {
     let mut cluster = TestCluster::start(1).await;
     cluster.create(3).await;
-    let health = cluster.health(1).await;
-    assert!(health.healthy);
+    let health = until(async || {
+        let health = cluster.health(1).await;
+        (health.healthy, health)
+    })
+    .await;
     assert_eq!(health.short_partitions, 1);
     assert_eq!(health.warnings, ["topic events has replication factor 3, but the cluster has only 1 server"]);
     cluster.join(2).await;

@@ -96,13 +96,11 @@ async fn restarted_node_applies_topic_changes_that_it_missed() {
         assert_eq!(tail.await.unwrap().into_inner().high_watermark, first + 1, "{name} {partition}");
     }
     // Every node has the same partitions, and no files of deleted ones.
-    let sound = directories(&cluster.disks[&1]);
-    until(async || {
-        let found = directories(&cluster.disks[&3]);
-        (found == sound, (found, sound.clone()))
+    let [sound, _] = until(async || {
+        let [sound, found] = [1, 3].map(|number| directories(&cluster.disks[&number]));
+        (found == sound && sound.len() == 1 + wanted.len(), [sound, found])
     })
     .await;
-    assert_eq!(sound.len(), 1 + wanted.len(), "{sound:?}");
     let mut client = cluster.member(3).cluster.clone();
     let listed = within(client.list_topics(v1::ListTopicsRequest::default())).await.unwrap().into_inner();
     let names: Vec<String> = listed.topics.into_iter().map(|topic| topic.name).collect();

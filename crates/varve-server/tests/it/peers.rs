@@ -29,7 +29,7 @@ use varve_types::Reason;
 use crate::certificates::{Certificates, connect};
 use crate::security::{addr, assert_stream_breaks, cluster, log, start_secured, start_with_revocation_list};
 use crate::support::{TOPIC, config, env_on, refused, start_node, stream_from, values, within};
-use crate::test_cluster::until;
+use crate::test_cluster::{STABLE_LEADERS, until};
 
 /// A peer client of node 2 with this certificate.
 fn as_node_2(node: &Node, files: TlsFiles) -> PeerClient {
@@ -303,6 +303,7 @@ async fn start_three_over(
             bootstrap: number == 1,
             discovery: Discovery::Given(Arc::new(membership)),
             replacement_delay: Duration::from_secs(3600),
+            timing: STABLE_LEADERS,
             ..config()
         };
         certificates.secure(&mut settings);

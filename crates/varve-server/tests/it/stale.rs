@@ -175,7 +175,9 @@ async fn read_until_a_time_returns_all_records_that_the_leader_had() {
     for value in ["meanwhile", "as well"] {
         cluster.produce(leader, value).await;
     }
-    let mut read = read_until(&cluster, cut, SystemTime::now(), unforwarded).await;
+    // The end is exclusive, and the last record may be from this millisecond.
+    let end = SystemTime::now() + Duration::from_millis(1);
+    let mut read = read_until(&cluster, cut, end, unforwarded).await;
     read.take(1).await;
     // An isolated follower cannot know the end of the read.
     read.assert_waits().await;
@@ -232,6 +234,10 @@ async fn node_without_a_replica_forwards_reads_while_there_is_no_leader() {
     let without = (1..=4).find(|number| !partition.replicas.contains(&cluster.member(*number).id())).unwrap();
     let mut log = cluster.member(without).log.clone();
     within(log.consume(consume_from(0))).await.unwrap();
+    // Followers learn a moment later that the record is committed.
+    for number in partition.replicas.iter().filter_map(|id| cluster.number_of(*id)) {
+        cluster.stored(number, 1).await;
+    }
     let leader = cluster.leader().await;
     cluster.kill(leader);
     let read = within(log.consume(consume_from(0))).await.unwrap().into_inner();

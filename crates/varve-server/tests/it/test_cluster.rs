@@ -22,6 +22,7 @@ use varve_env::disk::{CrashMode, FaultyDisk};
 use varve_env::telemetry::Telemetry;
 use varve_env::{Env, ManualClock};
 use varve_gossip::{MemoryNetwork, Tags};
+use varve_replica::RaftTiming;
 use varve_server::export::Exporter;
 use varve_server::export::testing::readable_metrics;
 use varve_server::{Discovery, Node, NodeConfig, StartError};
@@ -34,6 +35,10 @@ use crate::switchboard::Switchboard;
 
 /// Interval between two checks of a condition.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Timing for tests that rely on a leader, and need no election. With the default one, a leader that stalls for a second
+/// refuses records, and is replaced soon after.
+pub(crate) const STABLE_LEADERS: RaftTiming = RaftTiming { heartbeat_ms: 200, election_ms: 2_500 };
 
 /// Nodes with in-memory gossip, and real sockets whose links can be cut. Their disks are in memory, except with
 /// [`TestCluster::start_on_directories`].
@@ -87,9 +92,16 @@ impl TestCluster {
         cluster
     }
 
-    /// A node for each of these wall clocks.
+    /// The same with [`STABLE_LEADERS`].
+    pub(crate) async fn three_with_stable_leader() -> Self {
+        let cluster = Self::start_with(3, |config| config.timing = STABLE_LEADERS).await;
+        cluster.create(3).await;
+        cluster
+    }
+
+    /// A node for each of these wall clocks, with [`STABLE_LEADERS`].
     pub(crate) async fn start_with_clocks(clocks: &[Arc<ManualClock>]) -> Self {
-        let mut cluster = Self::on(None, |_| {});
+        let mut cluster = Self::on(None, |config| config.timing = STABLE_LEADERS);
         cluster.clocks = (1..).zip(clocks.iter().cloned()).collect();
         cluster.begin(clocks.len()).await
     }
@@ -325,7 +337,17 @@ impl TestCluster {
 
     pub(crate) async fn create_topic(&self, request: v1::CreateTopicRequest) {
         let mut cluster = self.any().cluster.clone();
-        within(cluster.create_topic(request)).await.expect("the topic is created");
+        let mut may_exist = false;
+        // The controller may be electing a leader, or its leader may just have crashed.
+        until(async || {
+            let Err(status) = cluster.create_topic(request.clone()).await else { return (true, None) };
+            let error = from_status(&status);
+            let exists = may_exist && error.reason == Reason::TopicExists;
+            assert!(exists || error.retryable(true), "{error}");
+            may_exist |= error.may_have_happened();
+            (exists, Some(error))
+        })
+        .await;
     }
 
     /// Transfers the leadership of a partition to a node. An empty topic stands for the controller.

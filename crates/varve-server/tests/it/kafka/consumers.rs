@@ -19,11 +19,17 @@ use super::{
 };
 use crate::repair::{restart_with_damage, start_with_records};
 use crate::support::{TOPIC, TestNode, config, segments, within};
-use crate::test_cluster::{TestCluster, until, until_stable};
+use crate::test_cluster::{STABLE_LEADERS, TestCluster, until, until_stable};
+
+/// Puts a node into a rack of its own. The tests of racks rely on their leaders.
+fn own_rack(config: &mut varve_server::NodeConfig) {
+    config.rack.clone_from(&config.node_name);
+    config.timing = STABLE_LEADERS;
+}
 
 /// Starts a cluster with one record, whose nodes are in different racks. Also returns the leader and a follower.
 async fn start_in_racks() -> (TestCluster, usize, usize) {
-    let cluster = TestCluster::start_with(3, |config| config.rack = config.node_name.clone()).await;
+    let cluster = TestCluster::start_with(3, own_rack).await;
     cluster.create(3).await;
     cluster.produce(1, "a").await;
     let leader = cluster.leader().await;
@@ -404,7 +410,14 @@ async fn fetch_requests_reserve_memory_until_their_turn_comes() {
         for _ in 0..requests {
             client.send(BY_NAME, &next).await;
         }
-        assert!(until_stable(async || reserved_bytes(&read_metrics())).await > REQUEST_BYTES_MAX as f64);
+        let reserved = async || reserved_bytes(&read_metrics());
+        // A stable value alone can be that of the requests that have arrived so far.
+        until(async || {
+            let bytes = reserved().await;
+            (bytes > REQUEST_BYTES_MAX as f64, bytes)
+        })
+        .await;
+        assert!(until_stable(reserved).await > REQUEST_BYTES_MAX as f64);
         append(&mut KafkaClient::connect(node.node.rpc_addr()).await, &["x"]).await.unwrap();
         for _ in 0..=requests {
             client.receive::<FetchRequest>(BY_NAME).await;
@@ -512,7 +525,7 @@ async fn consumer_at_the_end_of_a_replica_that_is_cut_off_returns_to_the_leader(
 async fn consumer_is_sent_to_the_leader_if_the_node_in_its_rack_lacks_the_records() {
     // With one replica, the other nodes have none. With three, they have one, which ends before the offset.
     for (replicas, offset) in [(1, 0), (3, 5)] {
-        let cluster = TestCluster::start_with(3, |config| config.rack = config.node_name.clone()).await;
+        let cluster = TestCluster::start_with(3, own_rack).await;
         cluster.create(replicas).await;
         let leader = cluster.leader().await;
         let other = (1..=3).find(|number| *number != leader).unwrap();
