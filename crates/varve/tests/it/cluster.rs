@@ -77,6 +77,19 @@ impl Dev {
         self.run(&[args, &["-o", "json"]].concat()).ok().json()
     }
 
+    /// Transfers a leadership. The leader refuses that while its successor lags, or is slow to answer.
+    fn transfer(&self, args: &[&str]) -> Finished {
+        let mut last = None;
+        wait_until("the transfer is not refused", || {
+            let finished = run(self.varve(&["cluster", "transfer-leadership"]).args(args));
+            let is_refused = finished.stderr.contains("CHANGE_REFUSED");
+            eprint!("{}", finished.stderr);
+            last = Some(finished);
+            !is_refused
+        });
+        last.unwrap().ok()
+    }
+
     /// Kills a node (SIGKILL).
     fn kill(&self, name: &str) {
         let (_, pid) = self.nodes.iter().find(|(node, _)| node == name).unwrap();
@@ -397,7 +410,7 @@ fn leadership_is_transferred_to_the_given_server() {
     assert!(all.stderr.contains("0 partitions continued"), "{}", all.stderr);
     let members = dev.json(&["cluster", "members"]);
     for name in ["node-1", "node-2", "node-3"] {
-        let moved = dev.run(&["cluster", "transfer-leadership", "events", "0", "--to", name]).ok();
+        let moved = dev.transfer(&["events", "0", "--to", name]);
         assert!(moved.stderr.contains(&format!("({name}) now leads events/0")), "{}", moved.stderr);
         // Otherwise, it would lose the leadership after some seconds.
         let member = members.as_array().unwrap().iter().find(|member| member["name"] == name).unwrap();
@@ -407,13 +420,13 @@ fn leadership_is_transferred_to_the_given_server() {
         // The leader has everything, so nothing is lost.
         let recover = ["cluster", "recover-partition", "events", "0", "--accept-data-loss", "--to", name];
         dev.run(&recover).ok();
-        let moved = dev.run(&["cluster", "transfer-leadership", "--controller", "--to", name]).ok();
+        let moved = dev.transfer(&["--controller", "--to", name]);
         assert!(moved.stderr.contains(&format!("({name}) now leads the controller")), "{}", moved.stderr);
         let line = format!("{name}\n");
         run_with_input(&mut dev.varve(&["produce", "events"]), line.as_bytes()).ok();
     }
     assert_eq!(dev.run(&["consume", "events"]).ok().text(), "node-1\nnode-2\nnode-3\n");
-    dev.run(&["cluster", "transfer-leadership", "events", "0"]).ok();
+    dev.transfer(&["events", "0"]);
     dev.stop();
 }
 

@@ -133,10 +133,15 @@ fn a_group_member_without_a_partition_says_that_it_waits() {
     let next = |notes: &Receiver<Vec<u8>>| {
         String::from_utf8(notes.recv_timeout(DEADLINE).expect("another line")).unwrap()
     };
-    let (mut first, notes) = join();
-    assert_eq!(next(&notes), "reading partition 0 of topic events\n");
-    let (mut second, notes) = join();
     let waiting = "the only partition of topic events belongs to another member; waiting for it\n";
+    let (mut first, notes) = join();
+    let mut note = next(&notes);
+    // It says so too if its assignment takes more than a second.
+    if note == waiting {
+        note = next(&notes);
+    }
+    assert_eq!(note, "reading partition 0 of topic events\n");
+    let (mut second, notes) = join();
     assert_eq!(next(&notes), waiting);
     first.signal("INT");
     assert_eq!(first.wait().code(), Some(130));

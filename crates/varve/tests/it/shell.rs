@@ -6,7 +6,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use crate::support::{Process, Server, run, varve, write_file};
+use crate::support::{Process, Server, run, varve, wait_until, write_file};
 
 #[test]
 fn a_closed_pipe_is_success() {
@@ -112,6 +112,17 @@ fn completion_scripts_exist_for_all_shells() {
     assert_eq!(checked.code, Some(0), "{}", checked.stderr);
 }
 
+/// Checks the completion of a name. It is empty if the cluster has not answered within a second.
+#[track_caller]
+fn assert_completes(complete: impl Fn() -> String, expected: &str) {
+    let mut completed = String::new();
+    wait_until("a name is completed", || {
+        completed = complete();
+        !completed.is_empty()
+    });
+    assert_eq!(completed, expected);
+}
+
 #[test]
 fn commands_and_names_are_completed() {
     let server = Server::temporary();
@@ -128,11 +139,11 @@ fn commands_and_names_are_completed() {
     };
     let complete = |words: &[&str]| complete_os(&words.iter().map(OsStr::new).collect::<Vec<_>>());
     assert_eq!(complete(&["consu"]), "consume");
-    assert_eq!(complete(&["topic", "describe", "ev"]), "events");
-    assert_eq!(complete(&["bench", "--topic", "o"]), "orders");
+    assert_completes(|| complete(&["topic", "describe", "ev"]), "events");
+    assert_completes(|| complete(&["bench", "--topic", "o"]), "orders");
     let not_utf8 = ["consume", "--delimiter"].map(OsStr::new);
     let not_utf8 = [&not_utf8[..], &[OsStr::from_bytes(b"\xff"), OsStr::new("ev")]].concat();
-    assert_eq!(complete_os(&not_utf8), "events");
+    assert_completes(|| complete_os(&not_utf8), "events");
     let elsewhere = complete(&["consume", "--server", "varve://127.0.0.1:1", "ev"]);
     assert_eq!(elsewhere, "", "no names without a cluster, and no error");
 }
@@ -159,8 +170,8 @@ fn bash_completes_after_an_address_and_in_flags_with_values() {
         run(bash.env("PATH", &path)).ok().text().trim_end().to_owned()
     };
     let address = format!("varve://127.0.0.1:{}", server.port());
-    assert_eq!(complete(&format!("varve consume --no-context --server {address} ev")), "events");
-    assert_eq!(complete(&format!("varve consume --no-context --server={address} ev")), "events");
+    assert_completes(|| complete(&format!("varve consume --no-context --server {address} ev")), "events");
+    assert_completes(|| complete(&format!("varve consume --no-context --server={address} ev")), "events");
     assert_eq!(complete("varve produce events --acks=qu"), "quorum");
 }
 

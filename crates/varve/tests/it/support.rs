@@ -298,12 +298,14 @@ impl Server {
     }
 }
 
-/// Repeats a check without a pause until it holds.
+/// Repeats a check until it holds.
 #[track_caller]
 pub(crate) fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
     let started = Instant::now();
     while !holds() {
         assert!(started.elapsed() < DEADLINE, "timeout while waiting until {what}");
+        // A check that only reads memory or a file would otherwise take a whole processor from the servers.
+        thread::sleep(Duration::from_millis(10));
     }
 }
 

@@ -295,7 +295,13 @@ impl Fleet {
     /// The term of partition 0 of a topic.
     pub(super) fn term_of(&self, topic: &str) -> u64 {
         self.leader_of(topic);
-        self.partition_of(topic)["term"].as_u64().unwrap()
+        let mut term = None;
+        // It is unknown again if the leader is slow to answer.
+        wait_until("the term is known", || {
+            term = self.partition_of(topic)["term"].as_u64();
+            term.is_some()
+        });
+        term.unwrap()
     }
 
     /// The two followers of partition 0 of a topic.
