@@ -192,6 +192,8 @@ impl TestCluster {
         for (node, disk) in &disks {
             configs.push(config(&network, &client, *node, disk, &voters).await);
         }
+        // All voters start an election. After split votes, the first one can take longer than a command waits.
+        until("the controller has a leader", async || configs[0].view.controller_leader()).await;
         for node in &voters {
             let command = register(&format!("node-{node}"));
             within(configs[0].view.metadata.propose(command)).await.unwrap().unwrap();

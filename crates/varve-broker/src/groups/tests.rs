@@ -50,8 +50,10 @@ impl TestCluster {
     /// Has another node coordinate a group.
     async fn move_group(&self, group: &str) {
         let former = self.coordinator(group).await;
-        within(former.local_shard(group).unwrap().log.partition().transfer_leadership(None)).await.unwrap();
+        let shard = former.local_shard(group).unwrap();
         let moved = async || {
+            // Refused while the followers lag, and after the transfer.
+            within(shard.log.partition().transfer_leadership(None)).await.ok();
             let coordinator = self.coordinator(group).await;
             (coordinator.view.this() != former.view.this()).then_some(())
         };
@@ -641,7 +643,8 @@ async fn silent_members_are_removed_after_another_group_was_deleted() {
         let member = MemberHeartbeat { instance, session_timeout, ..native(member) };
         within(broker.group_heartbeat(&ctx, member)).await.unwrap();
     }
-    within(broker.leave_group(&ctx, GROUP, "second", LeaveOptions::default())).await.unwrap();
+    // On a slow machine, its session may have expired already.
+    drop(within(broker.leave_group(&ctx, GROUP, "second", LeaveOptions::default())).await);
     within(broker.delete_group(&ctx, GROUP)).await.unwrap();
     let shard_of = |group: &str| shard_of(&broker.topics.known(GROUPS_TOPIC).unwrap(), group).partition;
     let names = (0..).map(|number| format!("group-{number}"));
