@@ -11,7 +11,7 @@ use varve_types::{ApiError, Reason};
 
 use crate::fake::{FakeCluster, TOPIC};
 use crate::faults::ProduceFault;
-use crate::{append, connect, deliver, with_short_timeouts, within};
+use crate::{append, connect, deliver, with_short_attempts, with_short_timeouts, within};
 
 fn create(name: &str) -> v1::CreateTopicRequest {
     v1::CreateTopicRequest { name: name.into(), ..Default::default() }
@@ -27,7 +27,7 @@ async fn connects_if_any_member_answers() {
         let mut cluster = FakeCluster::start(3, 1).await;
         cluster.kill(0).await;
         let address = format!("varve://{},{}", cluster.addrs[0], cluster.addrs[1]);
-        let client = with_short_timeouts().connect(&address).await.expect("one server is up");
+        let client = with_short_attempts().connect(&address).await.expect("one server is up");
         assert_eq!(client.unstable().servers().await.expect("one server is up").servers.len(), 3);
     })
     .await;

@@ -7,7 +7,7 @@ use varve_client::{Client, Consumer, Delivery, ProducerRecord};
 use varve_env::{Entropy, SeededEntropy};
 
 use crate::fake::{FakeCluster, TOPIC};
-use crate::{with_short_timeouts, within};
+use crate::{with_short_attempts, within};
 
 const SERVERS: u64 = 3;
 const TURNS: usize = 12;
@@ -59,7 +59,7 @@ async fn survive(entropy: SeededEntropy) {
 
 async fn connect_to_all(cluster: &FakeCluster) -> Client {
     let addrs: Vec<_> = cluster.addrs.iter().map(ToString::to_string).collect();
-    with_short_timeouts().connect(&format!("varve://{}", addrs.join(","))).await.expect("the cluster is up")
+    with_short_attempts().connect(&format!("varve://{}", addrs.join(","))).await.expect("the cluster is up")
 }
 
 async fn read(mut consumer: Consumer) -> Vec<String> {

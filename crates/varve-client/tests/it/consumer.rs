@@ -14,7 +14,9 @@ use varve_types::{ApiError, Reason};
 
 use crate::fake::{FakeCluster, TOPIC};
 use crate::faults::ConsumeFault;
-use crate::{another_runtime, behind_a_gate, connect, deliver, end, with_short_timeouts, within};
+use crate::{
+    another_runtime, behind_a_gate, connect, deliver, end, with_short_attempts, with_short_timeouts, within,
+};
 
 /// A cluster with ten batches of ten records in a partition.
 async fn filled(partitions: usize) -> (FakeCluster, Client) {
@@ -260,7 +262,7 @@ async fn a_start_time_is_resolved_to_an_offset_once() {
 async fn survives_a_server_restart() {
     within(async {
         let (mut cluster, _) = filled(1).await;
-        let client = with_short_timeouts().connect(&cluster.address()).await.expect("the cluster is up");
+        let client = with_short_attempts().connect(&cluster.address()).await.expect("the cluster is up");
         let mut consumer =
             client.consumer(TOPIC).until_offset(Offset::new(120)).build().await.expect("the topic exists");
         for _ in 0..100 {
@@ -593,7 +595,7 @@ async fn leaves_a_leader_that_is_cut_off() {
         cluster.know_until(2, None);
         cluster.state().cut_off = Some(0);
         cluster.lead(0, Some(1));
-        let other = with_short_timeouts().connect(&cluster.address()).await.expect("the cluster is up");
+        let other = with_short_attempts().connect(&cluster.address()).await.expect("the cluster is up");
         fill(&other, 0, 100..120).await;
         assert_eq!(read(consumer).await.expect("no error"), numbers(100..120));
     })

@@ -69,6 +69,11 @@ fn with_short_timeouts() -> ClientBuilder {
         .call_timeout(Duration::from_secs(2))
 }
 
+/// The same for tests in which only attempts may time out. Its calls outlast a stall of the machine.
+fn with_short_attempts() -> ClientBuilder {
+    with_short_timeouts().call_timeout(Duration::from_secs(8))
+}
+
 async fn connect(cluster: &FakeCluster) -> Client {
     Client::connect(&cluster.address()).await.expect("the fake cluster is up")
 }

@@ -12,7 +12,8 @@ use varve_types::{ApiError, PRODUCER_BATCHES_MAX, Reason, meta};
 use crate::fake::{FakeCluster, TOPIC};
 use crate::faults::ProduceFault;
 use crate::{
-    advance, another_runtime, behind_a_gate, connect, deliver, end, until, with_short_timeouts, within,
+    advance, another_runtime, behind_a_gate, connect, deliver, end, until, with_short_attempts,
+    with_short_timeouts, within,
 };
 
 /// Small batches, so that a few records fill several.
@@ -309,7 +310,7 @@ async fn only_expired_records_fail_without_a_producer_id() {
 async fn survives_a_server_restart() {
     within(async {
         let mut cluster = FakeCluster::start(1, 1).await;
-        let client = with_short_timeouts().connect(&cluster.address()).await.expect("the cluster is up");
+        let client = with_short_attempts().connect(&cluster.address()).await.expect("the cluster is up");
         let producer = small_batches(&client).build().await.expect("the topic exists");
         let values = values(300);
         let mut deliveries = send_all(&producer, &values[..100]).await;
@@ -349,7 +350,7 @@ async fn follows_a_leader_change() {
 /// A cluster of three servers, and a producer of small batches.
 async fn three() -> (FakeCluster, Producer) {
     let cluster = FakeCluster::start(3, 1).await;
-    let client = with_short_timeouts().connect(&cluster.address()).await.expect("the cluster is up");
+    let client = with_short_attempts().connect(&cluster.address()).await.expect("the cluster is up");
     until(|| cluster.watchers() == 1).await;
     // Long timeouts, so that the test fails unless the producer detects problems in other ways.
     let producer = small_batches(&client).ack_timeout(Duration::from_secs(3600));

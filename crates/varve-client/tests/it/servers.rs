@@ -10,7 +10,9 @@ use varve_client::{Client, Lookup, ProducerRecord};
 use varve_types::{ApiError, Reason};
 
 use crate::fake::{FakeCluster, TOPIC};
-use crate::{another_runtime, append, connect, deliver, end, until, with_short_timeouts, within};
+use crate::{
+    another_runtime, append, connect, deliver, end, until, with_short_attempts, with_short_timeouts, within,
+};
 
 #[tokio::test]
 async fn watches_servers_until_the_client_is_dropped() {
@@ -32,7 +34,7 @@ async fn watches_servers_until_the_client_is_dropped() {
 async fn watches_another_server_after_a_crash() {
     within(async {
         let mut cluster = FakeCluster::start(3, 1).await;
-        let client = with_short_timeouts().connect(&cluster.address()).await.expect("the cluster is up");
+        let client = with_short_attempts().connect(&cluster.address()).await.expect("the cluster is up");
         until(|| cluster.watchers() == 1).await;
         cluster.kill(0).await;
         cluster.lead(0, Some(1));
@@ -61,7 +63,7 @@ async fn watches_another_server_if_one_is_paused() {
 async fn the_last_server_keeps_its_address_when_a_removed_one_reports_it() {
     within(async {
         let mut cluster = FakeCluster::start(2, 1).await;
-        let client = with_short_timeouts()
+        let client = with_short_attempts()
             .connect(&format!("varve://{}", cluster.addrs[1]))
             .await
             .expect("the cluster is up");
@@ -84,7 +86,7 @@ async fn finds_a_server_at_its_new_address() {
     within(async {
         let mut cluster = FakeCluster::start(3, 1).await;
         cluster.lead(0, Some(2));
-        let client = with_short_timeouts().connect(&cluster.address()).await.expect("the cluster is up");
+        let client = with_short_attempts().connect(&cluster.address()).await.expect("the cluster is up");
         append(&client).await;
         for _ in 0..2 {
             cluster.kill(2).await;
@@ -122,7 +124,7 @@ async fn an_open_producer_finds_a_server_at_its_new_address() {
     within(async {
         let mut cluster = FakeCluster::start(3, 1).await;
         cluster.lead(0, Some(2));
-        let client = with_short_timeouts().connect(&cluster.address()).await.expect("the cluster is up");
+        let client = with_short_attempts().connect(&cluster.address()).await.expect("the cluster is up");
         let producer = client.producer(TOPIC).build().await.expect("the topic exists");
         deliver(&producer, ProducerRecord::new("1")).await.expect("the record is acknowledged");
         cluster.kill(2).await;
@@ -142,7 +144,7 @@ async fn a_client_outlives_the_runtime_in_which_it_connected() {
         cluster.lead(0, Some(2));
         let runtime = another_runtime();
         let address = cluster.address();
-        let client = runtime.spawn(async move { with_short_timeouts().connect(&address).await });
+        let client = runtime.spawn(async move { with_short_attempts().connect(&address).await });
         let client = client.await.expect("the task ends without a panic").expect("the cluster is up");
         until(|| cluster.watchers() == 1).await;
         append(&client).await;
@@ -229,7 +231,7 @@ async fn resolves_localhost() {
     within(async {
         let cluster = FakeCluster::start(1, 1).await;
         let address = format!("varve://localhost:{}", cluster.addrs[0].port());
-        append(&with_short_timeouts().connect(&address).await.expect("the cluster is up")).await;
+        append(&with_short_attempts().connect(&address).await.expect("the cluster is up")).await;
     })
     .await;
 }

@@ -14,7 +14,7 @@ use varve_types::Reason;
 
 use crate::fake::{FakeCluster, TOPIC};
 use crate::pki::{Pki, TlsFront, open};
-use crate::{append, with_short_timeouts, within};
+use crate::{append, with_short_attempts, with_short_timeouts, within};
 
 /// Expects a failed handshake with this problem, and returns the error message.
 async fn refused(builder: ClientBuilder, addr: impl ToString, problem: TlsProblem) -> String {
@@ -233,7 +233,7 @@ async fn new_connections_use_reloaded_files() {
         let new = Pki::new();
         let cluster = FakeCluster::start(1, 1).await;
         let front = TlsFront::start(old.server(&["127.0.0.1"], NEW), cluster.addrs[0]).await;
-        let client = with_short_timeouts().tls(open(old.client(&old)));
+        let client = with_short_attempts().tls(open(old.client(&old)));
         let client = client.connect(&front.addr.to_string()).await.expect("the handshake succeeds");
         client.unstable().servers().await.expect("the server answers");
         let addr = front.addr;
