@@ -598,6 +598,14 @@ DISK = [
         query(f"topk(10, sum by (topic) (varve_topic_size_bytes{{{TOPICS}}}))", "{{topic}}"),
         width=12,
     ),
+    lines(
+        "Uncompacted bytes by topic",
+        """Bytes that compaction has not covered yet, for the ten compacted topics with the most. Good: falls again and again. If it
+        only grows, see docs/compaction.md.""",
+        "bytes",
+        query(f"topk(10, sum by (topic) (varve_topic_compaction_dirty_bytes{{{TOPICS}}}))", "{{topic}}"),
+        width=WIDTH,
+    ),
 ]
 
 SATURATION = [

@@ -561,6 +561,63 @@ tests:
           - labels: ALERTS{alertname="VarveReplicasDamaged", alertstate="firing", job="varve", instance="a", severity="warning"}
             value: 1
 
+  - name: VarveArchiveFilesMissing
+    interval: 1m
+    input_series:
+      - series: varve_archive_files_missing{job="varve", instance="a"}
+        values: 0x5 1x60
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: VarveArchiveFilesMissing
+        exp_alerts: []
+    promql_expr_test:
+      - expr: ALERTS{alertname="VarveArchiveFilesMissing", alertstate="firing"}
+        eval_time: 35m
+        exp_samples: []
+      - expr: ALERTS{alertname="VarveArchiveFilesMissing", alertstate="firing"}
+        eval_time: 36m
+        exp_samples:
+          - labels: ALERTS{alertname="VarveArchiveFilesMissing", alertstate="firing", job="varve", instance="a", severity="warning"}
+            value: 1
+
+  - name: VarveCompactionFails
+    interval: 1m
+    input_series:
+      - series: varve_compaction_passes_total{job="varve", instance="a", result="failed"}
+        values: 0x5 1+1x60
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: VarveCompactionFails
+        exp_alerts: []
+    promql_expr_test:
+      - expr: ALERTS{alertname="VarveCompactionFails", alertstate="firing"}
+        eval_time: 35m
+        exp_samples: []
+      - expr: ALERTS{alertname="VarveCompactionFails", alertstate="firing"}
+        eval_time: 36m
+        exp_samples:
+          - labels: ALERTS{alertname="VarveCompactionFails", alertstate="firing", job="varve", instance="a", severity="warning"}
+            value: 1
+
+  - name: VarveCompactionBehind
+    interval: 1m
+    input_series:
+      - series: varve_compaction_active{job="varve", instance="a"}
+        values: 0x40 1x200
+    alert_rule_test:
+      - eval_time: 40m
+        alertname: VarveCompactionBehind
+        exp_alerts: []
+    promql_expr_test:
+      - expr: ALERTS{alertname="VarveCompactionBehind", alertstate="firing"}
+        eval_time: 180m
+        exp_samples: []
+      - expr: ALERTS{alertname="VarveCompactionBehind", alertstate="firing"}
+        eval_time: 195m
+        exp_samples:
+          - labels: ALERTS{alertname="VarveCompactionBehind", alertstate="firing", job="varve", instance="a", severity="warning"}
+            value: 1
+
   - name: VarveFsyncSlow
     interval: 1m
     input_series:

@@ -291,6 +291,42 @@ groups:
             replaces the damaged one with a copy. The usual cause is a failing disk.
           runbook_url: docs/alerts.md#varvereplicasdamaged
 
+      - alert: VarveArchiveFilesMissing
+        expr: max by (job, cluster, namespace, pod, instance) (varve_archive_files_missing) > 0
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Missing or damaged archive files on {{ $labels.instance }}: {{ $value }}."
+          description: >-
+            {{ $labels.instance }} has lacked files of compacted topics for 30 minutes. If no other replica has them, their records
+            cannot be read.
+          runbook_url: docs/alerts.md#varvearchivefilesmissing
+
+      - alert: VarveCompactionFails
+        expr: max by (job, cluster, namespace, pod, instance) (increase(varve_compaction_passes_total{result="failed"}[15m])) > 0
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Compaction fails on {{ $labels.instance }}."
+          description: >-
+            Passes of compaction have failed on {{ $labels.instance }} for 30 minutes, so compacted topics grow. The log of the server
+            names the partition and the reason.
+          runbook_url: docs/alerts.md#varvecompactionfails
+
+      - alert: VarveCompactionBehind
+        expr: max by (job, cluster, namespace, pod, instance) (avg_over_time(varve_compaction_active[30m])) > 0.9
+        for: 2h
+        labels:
+          severity: warning
+        annotations:
+          summary: "Compaction does not keep up on {{ $labels.instance }}."
+          description: >-
+            {{ $labels.instance }} has compacted almost without a pause for two hours. Partitions wait for their turn, and grow
+            meanwhile.
+          runbook_url: docs/alerts.md#varvecompactionbehind
+
   - name: varve.service
     rules:
       - alert: VarveFsyncSlow

@@ -69,6 +69,7 @@ pub const RPCS: &[RpcRule] = &[
     allowed("varve.v1.LogService/ProduceStream", Action::Produce, RpcObject::SomeTopic).long_lived(),
     allowed("varve.v1.LogService/Consume", Action::Consume, RpcObject::Topic).long_lived(),
     allowed("varve.v1.LogService/ConsumeStream", Action::Consume, RpcObject::Topic).long_lived(),
+    allowed("varve.v1.LogService/Get", Action::Consume, RpcObject::Topic),
     allowed("varve.v1.LogService/GetTail", Action::Describe, RpcObject::Topic),
     allowed("varve.v1.LogService/InitProducer", Action::Produce, RpcObject::SomeTopic),
     rpc("varve.v1.ClusterService/GetServers", Requirement::Authenticated),

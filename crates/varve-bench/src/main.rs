@@ -4,6 +4,7 @@
 //! server is a separate process of the real binary, which must be in the same directory as this one:
 //! `cargo build --profile dist -p varve -p varve-bench` creates both. `README.md` has the results.
 
+mod compaction;
 mod groups;
 mod idle;
 mod limits;
@@ -49,6 +50,8 @@ enum Benchmark {
     Scale,
     /// Consumer groups on three servers.
     Groups,
+    /// Compaction and reads by key on three servers.
+    Compaction,
     /// Processor time for metrics.
     Telemetry,
     /// Other systems under the same loads: NATS JetStream, Redis streams, Apache Kafka.
@@ -96,6 +99,7 @@ fn run(args: &Args) -> Result<String, Failure> {
             Benchmark::Idle => idle::measure(&binary, &path, divisor).await,
             Benchmark::Scale => scale::measure(&binary, &path, divisor).await,
             Benchmark::Groups => groups::measure(&binary, &path, divisor).await,
+            Benchmark::Compaction => compaction::measure(&binary, &path, divisor).await,
             Benchmark::Telemetry => telemetry::measure(&binary, &path, divisor).await,
             Benchmark::Peers(options) => {
                 return peers::measure(&options, &binary, &path, divisor).await;

@@ -176,7 +176,8 @@ impl Broker {
     /// The node with the newest intact replica of a partition that has no leader; `None` if there is no intact one.
     ///
     /// # Errors
-    /// `CHANGE_REFUSED` if a node does not describe its replica, which may be newer.
+    /// `CHANGE_REFUSED` if a node does not describe its replica, which may be newer, or if the newest one lacks archive
+    /// files.
     async fn newest_replica(&self, partition: PartitionId) -> Result<Option<NodeId>, ApiError> {
         let state = self.view.state();
         let placement = state.placement(partition).cloned().unwrap_or_default();
@@ -187,7 +188,9 @@ impl Broker {
         for (node, report) in join_all(reports).await {
             match report {
                 Some(report) if report.is_damaged => {}
-                Some(ReplicaReport { votes: Some(true), last, .. }) => intact.push((last, node)),
+                Some(ReplicaReport { votes: Some(true), last, size, .. }) => {
+                    intact.push((last, node, size.map_or(0, |size| size.archive.missing_files)));
+                }
                 // A copy that is not complete.
                 Some(ReplicaReport { votes: Some(false), .. }) => {}
                 Some(_) => return Err(refused(format!("the replica on node {node} is not open: try again"))),
@@ -198,7 +201,13 @@ impl Broker {
                 }
             }
         }
-        Ok(intact.into_iter().max().map(|(_, node)| node))
+        match intact.into_iter().max() {
+            // Its export may still find these records in the tail or in older files.
+            Some((_, node, missing_files @ 1..)) => Err(refused(format!(
+                "the newest replica, on node {node}, lacks {missing_files} archive files: export its records, and then name it to continue without these files"
+            ))),
+            newest => Ok(newest.map(|(_, node, _)| node)),
+        }
     }
 
     /// Starts a partition again without records, because none of its replicas is intact. Returns the node that leads
@@ -696,7 +705,12 @@ mod tests {
         };
         let mut seen_after = |node, high_watermark| {
             let high_watermark = Offset::new(high_watermark);
-            let size = ReplicaSize { log_start_offset: Offset::new(0), high_watermark, size_bytes: 1 };
+            let size = ReplicaSize {
+                log_start_offset: Offset::new(0),
+                high_watermark,
+                size_bytes: 1,
+                archive: crate::ArchiveSummary::default(),
+            };
             let leads = (node == 1).then_some(Term::new(1));
             let report = ReplicaReport { size: Some(size), leads, ..ReplicaReport::default() };
             partition.add_report(NodeId::new(node), &report);

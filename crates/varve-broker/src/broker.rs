@@ -7,7 +7,7 @@ use futures::FutureExt;
 use tokio::task::JoinSet;
 use varve_env::Env;
 use varve_net::PeerClient;
-use varve_replica::{Peers, RaftTiming};
+use varve_replica::{CompactionLimits, Peers, RaftTiming};
 use varve_storage::Storage;
 
 use crate::cluster::{ClusterClient, ClusterView, ServerList};
@@ -18,7 +18,7 @@ use crate::health::NodeHealth;
 use crate::limits::CONSUME_BUDGET_BYTES;
 use crate::local_topics::{ReplicaChanges, TopicDefaults};
 use crate::memory_budget::MemoryBudget;
-use crate::metrics::OpenStreams;
+use crate::metrics::{CompactionCounters, OpenStreams};
 use crate::replicas::{self, FollowerLags, Reconciler, ReplicaStore};
 use crate::shards::Coordinator;
 use crate::shutdown::Shutdown;
@@ -55,6 +55,8 @@ pub struct Broker {
     pub streams: OpenStreams,
     /// The lag of followers, for metrics.
     pub follower_lags: FollowerLags,
+    /// The passes of compaction, for metrics.
+    pub compaction: CompactionCounters,
     /// The consumer groups that this node coordinates, for metrics.
     pub group_metrics: GroupMetrics,
     /// A consumer group is deleted after this time without members and commits.
@@ -89,8 +91,10 @@ pub struct BrokerConfig {
     pub topic_defaults: TopicDefaults,
     /// The timing of elections.
     pub timing: RaftTiming,
-    /// How often retention is applied.
+    /// How often retention is applied. Compaction is checked at least as often.
     pub retention_interval: Duration,
+    /// The limits of compaction on this node.
+    pub compaction_limits: CompactionLimits,
     /// A consumer group is deleted after this time without members and commits.
     pub group_retention: Duration,
     /// Bytes of produce requests that are arriving or not yet answered.
@@ -125,6 +129,16 @@ impl Broker {
         tasks.spawn(
             replicas::apply_retention(topics.clone(), peers.clone(), config.retention_interval).boxed(),
         );
+        let compaction = CompactionCounters::default();
+        let compacting = replicas::compact_partitions(
+            view.this(),
+            topics.clone(),
+            config.compaction_limits,
+            config.retention_interval,
+            compaction.clone(),
+        );
+        tasks.spawn(compacting.boxed());
+        tasks.spawn(replicas::verify_archives(topics.clone()).boxed());
         tasks.spawn(replicas::run_initial_syncs(topics.clone(), changes.clone()).boxed());
         tasks.spawn(health.clone().run(view.clone(), topics.clone(), changes).boxed());
         tasks.spawn(replicas::track_readiness(health, view.clone(), topics.clone()).boxed());
@@ -161,6 +175,7 @@ impl Broker {
             consume_budget: MemoryBudget::new(CONSUME_BUDGET_BYTES),
             streams,
             follower_lags,
+            compaction,
             group_metrics,
             group_retention: config.group_retention,
             groups,

@@ -19,6 +19,8 @@ use crate::memory_budget::{Client, Clients};
 pub struct CpuPool {
     blocking: Blocking,
     tasks: Arc<Semaphore>,
+    /// The tasks that searches by key may still start.
+    searches: Arc<Semaphore>,
     /// The tasks that each client may still start.
     clients: Arc<Mutex<Clients>>,
 }
@@ -55,6 +57,15 @@ impl Effort {
         }
     }
 
+    /// The effort of [`Batch::count_records`], which only reads the records of a batch with gaps.
+    pub(crate) fn to_count(batch: &Batch) -> Self {
+        match batch.compression() {
+            _ if batch.check_dense().is_ok() => Self::Plain(0),
+            Compression::None => Self::Plain(batch.size_bytes()),
+            _ => Self::Compressed(batch.size_bytes()),
+        }
+    }
+
     fn is_small(self) -> bool {
         match self {
             Self::Plain(bytes) => bytes <= INLINE_BYTES_MAX,
@@ -69,7 +80,8 @@ impl CpuPool {
     #[must_use]
     pub fn new(blocking: Blocking) -> Self {
         let tasks = Arc::new(Semaphore::new(CPU_POOL_TASKS_MAX));
-        Self { blocking, tasks, clients: Arc::default() }
+        let searches = Arc::new(Semaphore::new(CLIENT_CPU_TASKS_MAX));
+        Self { blocking, tasks, searches, clients: Arc::default() }
     }
 
     /// Runs small work for a client at once on this thread, and long work in the pool once it has room.
@@ -96,6 +108,21 @@ impl CpuPool {
                 done
             })
             .await
+    }
+
+    /// Runs a step of a search by key. One request can have any number of steps, so all searches together get the share
+    /// of one client. Otherwise they would delay the checks of produced batches.
+    pub(crate) async fn search<T: Send + 'static>(
+        &self,
+        ctx: &RequestContext,
+        step: impl FnOnce() -> T + Send + 'static,
+    ) -> T {
+        let turn = Arc::clone(&self.searches).acquire_owned().await;
+        let work = move || {
+            let _turn = turn;
+            step()
+        };
+        self.run(ctx, Effort::Unknown, work).await
     }
 
     /// `None` for a client that is not authenticated.

@@ -49,6 +49,8 @@ pub(crate) fn read_error(error: ReadError, at: impl fmt::Display) -> ApiError {
             out_of_range(Reason::OffsetBeyondTail, message, log_start_offset, high_watermark)
         }
         ReadError::Damaged(damage) => data_loss(message, &damage),
+        // The replica is fetching the file. After this reason, readers try other replicas, and later this one again.
+        ReadError::Missing { .. } => ApiError::new(Reason::StorageStopped, message),
         ReadError::NotLeader { leader } => not_leader(message, leader),
         ReadError::Stopped(StopReason::Closed) | ReadError::ShuttingDown => {
             ApiError::new(Reason::ShuttingDown, message)
@@ -77,6 +79,7 @@ pub(crate) fn metadata_error(error: MetadataError) -> ApiError {
         MetadataError::TooManyProducers | MetadataError::ProducerNamesTooLong => {
             quota("cluster-named-producers", message)
         }
+        MetadataError::CompactionLags { .. } => invalid("settings.max_compaction_lag_ms", message),
         MetadataError::SettingsTooLong => quota("cluster-settings-without-effect", message),
         MetadataError::TooManyProducersOfSubject { .. } => quota("subject-named-producers", message),
         MetadataError::ProducerOwned { .. } | MetadataError::NodeNameRemoved(_) => {
@@ -352,6 +355,7 @@ mod tests {
         let lost = read_error(ReadError::Damaged(damage()), AT);
         assert_eq!((lost.reason, lost.get(meta::FILE)), (Reason::DataLoss, Some("/data/x.log")));
         assert_eq!(lost.number(meta::POSITION), Some(4096));
+        assert!(read_error(ReadError::Missing { offset }, AT).reason.retryable(true));
         assert_eq!(read_error(ReadError::NotLeader { leader: None }, AT).reason, Reason::NoLeader);
         assert_eq!(read_error(ReadError::Stopped(failed()), AT).reason, Reason::StorageStopped);
         assert_eq!(read_error(ReadError::ShuttingDown, AT).reason, Reason::ShuttingDown);

@@ -1,15 +1,21 @@
 //! The fetch path: reads records of a partition from this node's replica, or from that of another node.
 //!
 //! [`Broker::fetch`] returns one piece. [`Reader::stream`] follows the partition.
+//!
+//! Offsets can be missing, within batches and between them. A [`Reader`] therefore counts the records that it returns,
+//! and moves its position over the gaps. Clients continue at [`Piece::next_offset`].
 
+mod key_search;
 mod local_replica;
 mod memory;
 mod stream;
 
+pub use key_search::{NewestRecord, NewestRequest};
 pub use local_replica::find_by_create_time;
 pub use memory::ReadMemory;
 pub use stream::StreamEvent;
 
+pub(crate) use key_search::{find_newest, read_key};
 pub(crate) use local_replica::{append_time, barrier_before_refusal, begin_read, log_end, tail};
 
 use std::collections::VecDeque;
@@ -18,14 +24,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use varve_authz::Action;
 use varve_replica::{Consistency, Partition, Progress, ProgressWatcher, ReadError, Start};
 use varve_storage::{BoundedRead, StoredBatch};
 use varve_types::{
-    ApiError, Batch, BatchError, Compression, Limits, NodeId, Offset, OwnedRecords, Reason, Record, Timestamp,
+    ApiError, Batch, BatchError, Compression, Limits, NodeId, Offset, OwnedRecords, Reason, Record, Records,
+    Timestamp,
 };
 
+use self::key_search::KeyFilter;
 use self::local_replica::barrier;
 use crate::access::{Permission, RequestContext};
 use crate::broker::Broker;
@@ -61,6 +69,8 @@ pub struct FetchRequest {
     /// Largest number of bytes of keys, values and headers, or of batches. The first record or batch is returned even
     /// if it is larger.
     pub bytes_max: Option<u64>,
+    /// Return only the records with this key. A piece can then be empty before the end of the log.
+    pub key: Option<Bytes>,
 }
 
 impl FetchRequest {
@@ -76,6 +86,7 @@ impl FetchRequest {
             until_time: None,
             records_max: None,
             bytes_max: None,
+            key: None,
         }
     }
 }
@@ -89,14 +100,14 @@ pub struct FetchedRecord {
     pub append_time: Timestamp,
 }
 
-/// Consecutive records of a partition: the result of one read.
+/// Records of a partition, in order: the result of one read.
 #[derive(Debug)]
 pub struct Piece {
     /// The records, if records were requested.
     pub records: Vec<FetchedRecord>,
     /// The batches, if batches were requested.
     pub batches: Vec<StoredBatch>,
-    /// The offset after the last record.
+    /// Where the read continues: after the last record, and after the missing offsets that it has passed since.
     pub next_offset: Offset,
     /// The first offset that the partition keeps.
     pub log_start_offset: Offset,
@@ -122,11 +133,14 @@ pub struct Reader {
     target: TopicPartition,
     source: Source,
     as_batches: bool,
-    /// The next offset to return.
+    /// The lowest offset that the next record can have.
     next: Offset,
     until: Option<Offset>,
     until_time: Option<Timestamp>,
+    /// The records that may still be returned; `None` without a limit.
+    records_left: Option<u64>,
     limit: ByteLimit,
+    key_filter: Option<KeyFilter>,
     /// A bound was reached.
     ended: bool,
     /// Batches that were read, and whose records are not all returned yet.
@@ -139,6 +153,8 @@ pub struct Reader {
 struct UnpackedBatch {
     records: Peekable<OwnedRecords>,
     append_time: Timestamp,
+    /// The offset after the batch, unless it has further records after these.
+    end: Option<Offset>,
 }
 
 /// The bytes that a read may still return.
@@ -185,7 +201,8 @@ impl Source {
         }
     }
 
-    /// Reads whole batches from the one that contains `from`; none at the tail.
+    /// Reads whole batches from the first one that ends after `from`; none at the tail. After a gap, that one can begin
+    /// at `until` or later.
     async fn read(
         &mut self,
         target: &TopicPartition,
@@ -204,7 +221,7 @@ impl Source {
         }
     }
 
-    /// Returns once there is a record at `next`. May be cancelled.
+    /// Returns once the high watermark is above `next`. May be cancelled.
     async fn wait_for(
         &mut self,
         target: &TopicPartition,
@@ -245,9 +262,6 @@ impl Broker {
                 (Source::Remote(remote), next)
             }
         };
-        // Offsets are dense, so that a number of records is a range of offsets.
-        let by_count = request.records_max.map(|records| Offset::new(next.get().saturating_add(records)));
-        let until = [request.until, by_count].into_iter().flatten().min();
         Ok(Reader {
             broker: Arc::clone(self),
             ctx: ctx.clone(),
@@ -256,9 +270,11 @@ impl Broker {
             source,
             as_batches: request.as_batches,
             next,
-            until: until.map(|until| until.min(Offset::MAX)),
+            until: request.until.map(|until| until.min(Offset::MAX)),
             until_time: request.until_time,
+            records_left: request.records_max,
             limit: ByteLimit { left: request.bytes_max, has_returned_any: false },
+            key_filter: request.key.clone().map(|key| KeyFilter { key, began: Instant::now() }),
             ended: false,
             fetched: VecDeque::new(),
             unpacked: None,
@@ -437,7 +453,7 @@ impl Reader {
     /// Whether the read has reached a bound.
     #[must_use]
     pub fn has_ended(&self) -> bool {
-        self.ended || self.until.is_some_and(|until| self.next >= until)
+        self.ended || self.records_left == Some(0) || self.until.is_some_and(|until| self.next >= until)
     }
 
     /// Reads the next piece of at most `bytes_max`, as far as `memory` has room, or one larger record or batch if
@@ -451,6 +467,9 @@ impl Reader {
         let mut batches = Vec::new();
         let bytes_max = bytes_max.min(memory.bytes_left());
         memory.begin();
+        if let Some(filter) = &mut self.key_filter {
+            filter.began = Instant::now();
+        }
         if !self.has_ended() {
             match self.as_batches {
                 true => batches = self.take_batches(bytes_max, memory).await?,
@@ -490,11 +509,12 @@ impl Reader {
     /// If the topic is deleted, the policy forbids the read, or the replica stops.
     pub async fn wait(&mut self) -> Result<(), ApiError> {
         let topic = Arc::clone(&self.target.topic);
+        let until = self.source_until();
         tokio::select! {
             biased;
             () = topic.deleted() => Err(topic.deleted_error()),
             denied = self.permission.until_denied() => Err(denied),
-            more = self.source.wait_for(&self.target, self.next, self.until) => more,
+            more = self.source.wait_for(&self.target, self.next, until) => more,
             () = self.broker.wait_for_end(&self.ctx, &self.target, self.next, self.until_time) => {
                 self.ended = true;
                 Ok(())
@@ -536,19 +556,52 @@ impl Reader {
         let mut batches = self.read_source(bytes_max, memory).await?;
         let mut taken = 0;
         for stored in &batches {
+            self.advance_to(stored.batch.base_offset());
+            if self.has_ended() {
+                break;
+            }
             if self.is_too_late(stored.append_time) || !self.limit.spend(stored.batch.size_bytes()) {
                 self.ended = true;
                 break;
             }
             taken += 1;
-            self.next = stored.batch.last_offset().next();
             memory.count(stored.batch.size_bytes());
+            self.advance_over(&stored.batch).await?;
+            if self.has_ended() {
+                // The rest of this batch is not a gap.
+                break;
+            }
         }
         batches.truncate(taken);
-        if let Some(until) = self.until {
-            self.next = self.next.min(until);
-        }
         Ok(batches)
+    }
+
+    /// Moves the position over a batch that is returned whole, or to the first bound within it.
+    async fn advance_over(&mut self, batch: &Batch) -> Result<(), ApiError> {
+        let Some(left) = self.records_left else {
+            self.advance_to(batch.last_offset().next());
+            return Ok(());
+        };
+        let offsets = self.next..self.until.unwrap_or(Offset::MAX);
+        let effort = Effort::to_count(batch);
+        let batch = batch.clone();
+        let counted = self.broker.cpu_pool.run(&self.ctx, effort, move || batch.count_records(offsets, left));
+        let (count, end) = counted.await.map_err(|error| self.unreadable(&error))?;
+        self.records_left = Some(left - count);
+        self.advance_to(end);
+        Ok(())
+    }
+
+    /// Moves the position forward to `offset`, but not beyond `until`.
+    fn advance_to(&mut self, offset: Offset) {
+        let offset = self.until.map_or(offset, |until| until.min(offset));
+        self.next = self.next.max(offset);
+    }
+
+    /// How far the replica is read at a time: no further than the remaining records reach if no offsets are missing.
+    fn source_until(&self) -> Option<Offset> {
+        let by_count = self.records_left.map(|left| self.next.checked_add(left).unwrap_or(Offset::MAX));
+        [self.until, by_count].into_iter().flatten().min()
     }
 
     async fn take_records(
@@ -586,10 +639,17 @@ impl Reader {
                     return Err(self.unreadable(&error));
                 }
                 None => {
-                    self.unpacked = None;
+                    // The last offsets of the batch may be missing.
+                    if let Some(end) = self.unpacked.take().and_then(|unpacked| unpacked.end) {
+                        self.advance_to(end);
+                    }
                     continue;
                 }
             };
+            if self.until.is_some_and(|until| offset >= until) {
+                self.advance_to(offset);
+                return Ok(());
+            }
             let cost = payload + (1 + headers) * RECORD_OVERHEAD_BYTES;
             if piece_bytes + cost > bytes_max && !(taken.is_empty() && memory.admit(cost)) {
                 return Ok(());
@@ -603,6 +663,7 @@ impl Reader {
             piece_bytes += cost;
             memory.count(cost);
             self.next = offset.next();
+            self.records_left = self.records_left.map(|left| left - 1);
         }
         Ok(())
     }
@@ -630,13 +691,13 @@ impl Reader {
         }
         let effort = Effort::to_unpack(&batch, self.next);
         let next = self.next;
-        let records = self.broker.cpu_pool.run(&self.ctx, effort, move || unpack(&batch, next)).await;
-        let (records, bytes) = records.map_err(|error| self.unreadable(&error))?;
+        let unpacked = self.broker.cpu_pool.run(&self.ctx, effort, move || unpack(&batch, append_time, next));
+        let (unpacked, bytes) = unpacked.await.map_err(|error| self.unreadable(&error))?;
         // The size is only known now. Until here, the limit of the pool has applied.
         if !memory.keep(bytes) {
             return Ok(false);
         }
-        self.unpacked = Some(UnpackedBatch { records: records.peekable(), append_time });
+        self.unpacked = Some(unpacked);
         Ok(true)
     }
 
@@ -648,8 +709,13 @@ impl Reader {
     ) -> Result<Vec<StoredBatch>, ApiError> {
         let left = self.limit.left.map_or(usize::MAX, |left| usize::try_from(left).unwrap_or(usize::MAX));
         let mut bytes_max = bytes_max.min(left);
+        if self.key_filter.is_some() {
+            // Boxed, because most reads never need memory for this.
+            return Box::pin(self.search_source(bytes_max, memory)).await;
+        }
+        let until = self.source_until();
         loop {
-            let read = match self.source.read(&self.target, self.next, self.until, bytes_max).await {
+            let read = match self.source.read(&self.target, self.next, until, bytes_max).await {
                 Ok(read) => read,
                 // Boxed, because most reads never need memory for this.
                 Err(error) => Box::pin(self.change_source(error, bytes_max)).await?,
@@ -666,11 +732,12 @@ impl Reader {
 
     /// Continues with another replica that has the next records, if this one has failed because it is damaged.
     async fn change_source(&mut self, error: ApiError, bytes_max: usize) -> Result<BoundedRead, ApiError> {
-        let Self { broker, ctx, target, next, until, .. } = &*self;
+        let Self { broker, ctx, target, next, .. } = &*self;
+        let until = self.source_until();
         let start = &FetchRequest::from_offset(*next, OutOfRange::Wait).start;
         let read = |node| async move {
             let (mut remote, _) = broker.forwarder.begin_read(node, target, start).await?;
-            let batches = remote.read(*next, *until, bytes_max).await?;
+            let batches = remote.read(*next, until, bytes_max).await?;
             Ok((remote, batches))
         };
         let (remote, batches) = broker.retry_on_other_replicas(ctx, target, error, read).await?;
@@ -693,12 +760,23 @@ impl Reader {
 /// Unpacks the records of a batch from the offset `next` on, or only a part of them if they need more memory than
 /// [`UNPACKED_BYTES_MAX`]. Also returns the memory of a compressed batch with its records, in bytes. Those of an
 /// uncompressed batch need no more than the read has reserved.
-fn unpack(batch: &Batch, next: Offset) -> Result<(OwnedRecords, usize), BatchError> {
+fn unpack(batch: &Batch, append_time: Timestamp, next: Offset) -> Result<(UnpackedBatch, usize), BatchError> {
     let records = batch.records(&Limits::default())?;
+    let end = Some(batch.last_offset().next());
+    let whole = |records: Records| UnpackedBatch {
+        records: records.into_owned_from(next).peekable(),
+        append_time,
+        end,
+    };
     Ok(match records.size_bytes() {
-        _ if batch.compression() == Compression::None => (records.into_owned_from(next), 0),
-        bytes @ ..=UNPACKED_BYTES_MAX => (records.into_owned_from(next), batch.size_bytes() + bytes),
-        _ => (records.copy_part(next, UNPACKED_BYTES_MAX), batch.size_bytes() + UNPACKED_BYTES_MAX),
+        _ if batch.compression() == Compression::None => (whole(records), 0),
+        bytes @ ..=UNPACKED_BYTES_MAX => (whole(records), batch.size_bytes() + bytes),
+        _ => {
+            let mut records = records.copy_part(next, UNPACKED_BYTES_MAX).peekable();
+            // Only an empty part is known to be the last one.
+            let end = if records.peek().is_none() { end } else { None };
+            (UnpackedBatch { records, append_time, end }, batch.size_bytes() + UNPACKED_BYTES_MAX)
+        }
     })
 }
 
@@ -871,8 +949,28 @@ mod tests {
         let batch = batch.build().unwrap();
         let effort = |first| Effort::to_unpack(&batch, Offset::new(first));
         assert_eq!((effort(0), effort(1)), (Effort::Plain(0), Effort::Plain(batch.size_bytes())));
-        let (mut records, _) = unpack(&batch, Offset::new(1)).unwrap();
-        assert_eq!(records.next().unwrap().unwrap().offset, Offset::new(1));
+        let (mut unpacked, _) = unpack(&batch, Timestamp::new(0), Offset::new(1)).unwrap();
+        assert_eq!(unpacked.records.next().unwrap().unwrap().offset, Offset::new(1));
+    }
+
+    #[test]
+    fn large_batch_whose_last_records_are_missing_has_an_end() {
+        let limits = Limits { record_bytes_max: UNPACKED_BYTES_MAX, ..Limits::default() };
+        let mut batch = BatchBuilder::with_limits(Compression::Zstd, limits);
+        // Batches with a very high compression ratio would be stored uncompressed.
+        let numbers = (0..16_000_u32).map(|number| number.wrapping_mul(0x9e37_79b1));
+        let mut value: Vec<u8> = numbers.flat_map(u32::to_be_bytes).collect();
+        value.resize(UNPACKED_BYTES_MAX, 0);
+        for value in [value.as_slice(), b"kept", b"removed"] {
+            batch.push(Timestamp::new(0), None, Some(value), &[]).unwrap();
+        }
+        let batch = batch.build().unwrap().retain(&Limits::default(), |record| record.offset.get() < 2);
+        let batch = batch.unwrap().unwrap();
+        let part = |next| {
+            let (unpacked, _) = unpack(&batch, Timestamp::new(0), Offset::new(next)).unwrap();
+            (unpacked.records.count(), unpacked.end)
+        };
+        assert_eq!([0, 1, 2].map(part), [(1, None), (1, None), (0, Some(Offset::new(3)))]);
     }
 
     #[tokio::test]

@@ -17,8 +17,10 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 use varve_env::telemetry::TraceContext;
 use varve_net::{Payload, PeerAnswer, PeerClient, PeerLane, PeerUnreachable};
-use varve_replica::{Acks, Consistency, Partition, Produce, Produced, Progress, Start};
-use varve_storage::{BoundedRead, LogId, StoredBatch};
+use varve_replica::{
+    Acks, ArchiveStatus, Consistency, Newest, Partition, Produce, Produced, Progress, Searched, Start,
+};
+use varve_storage::{BoundedRead, StoredBatch};
 use varve_types::{ApiError, Batch, Index, NodeId, Offset, PartitionId, Reason, Term, Timestamp};
 
 use crate::error::timed_out;
@@ -52,6 +54,10 @@ pub(crate) enum BrokerRequest<G = ()> {
     /// Read batches of at most `bytes_max` from an offset, after a wait for new ones of at most `wait_ms`. The answer is
     /// [`FetchAnswer`].
     Fetch { partition: PartitionId, from: Offset, until: Option<Offset>, bytes_max: usize, wait_ms: u64 },
+    /// Do one step of a search for the records of a key. The answer is a [`FetchAnswer`] and a [`KeyPosition`].
+    ReadKey { partition: PartitionId, query: KeyQuery },
+    /// Do one step of a search for the newest record of a key. The answer is [`Newest`].
+    FindNewest { partition: PartitionId, query: NewestQuery },
     /// Describe the end of the log on its leader. The answer is a [`LogEnd`], or `None` if the receiver does not lead.
     LogEnd { partition: PartitionId },
     /// Describe the end of the log. The answer is [`Tail`].
@@ -93,7 +99,7 @@ pub struct ReadStart {
 pub enum OutOfRange {
     /// Refuse it. A start at the tail itself is valid: the next record gets that offset.
     Refuse,
-    /// Refuse it, and a start at the tail too: the record must exist.
+    /// Refuse it, and a start at the tail too: a record must exist at the offset or after it.
     RefuseTail,
     /// Start at the nearest valid offset.
     Clamp,
@@ -134,17 +140,42 @@ pub(crate) struct FetchAnswer {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct BatchHead {
     term: Term,
-    index: Index,
     append_time: Timestamp,
     bytes: usize,
 }
 
 impl BatchHead {
     pub(crate) fn of(stored: &StoredBatch) -> Self {
-        let LogId { term, index } = stored.log_id;
-        let append_time = stored.append_time;
-        Self { term, index, append_time, bytes: stored.batch.size_bytes() }
+        Self { term: stored.term, append_time: stored.append_time, bytes: stored.batch.size_bytes() }
     }
+}
+
+/// One step of a search for the records of a key.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct KeyQuery {
+    pub(crate) key: Vec<u8>,
+    pub(crate) from: Offset,
+    pub(crate) until: Option<Offset>,
+    pub(crate) until_time: Option<Timestamp>,
+    pub(crate) bytes_max: usize,
+}
+
+/// How far the step of a [`KeyQuery`] has come.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct KeyPosition {
+    /// The offset at which the search continues.
+    pub(crate) next: Offset,
+    /// The offset of the first record that was appended at `until_time` or later, if there is one yet.
+    pub(crate) time_end: Option<Offset>,
+}
+
+/// One step of a search for the newest record of a key.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct NewestQuery {
+    pub(crate) key: Vec<u8>,
+    pub(crate) consistency: Consistency,
+    /// `None` in the first step.
+    pub(crate) searched: Option<Searched>,
 }
 
 /// The end of a partition.
@@ -206,6 +237,7 @@ impl ReplicaReport {
             log_start_offset: progress.log_start_offset,
             high_watermark: progress.high_watermark,
             size_bytes,
+            archive: ArchiveSummary::of(&status.archive),
         };
         let votes = (!replica.has_stopped()).then(|| replica.is_voter());
         let leads = (progress.leader == Some(this)).then_some(progress.term);
@@ -222,8 +254,34 @@ pub struct ReplicaSize {
     pub log_start_offset: Offset,
     /// The first offset that is not committed.
     pub high_watermark: Offset,
-    /// Bytes on disk.
+    /// Bytes on disk, of the archive and the tail.
     pub size_bytes: u64,
+    /// Its archive.
+    pub archive: ArchiveSummary,
+}
+
+/// The size of a replica's archive, and what is left to compact.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ArchiveSummary {
+    /// Bytes of the archive; 0 if there is none.
+    pub size_bytes: u64,
+    /// Files that the replica lacks, or that are damaged.
+    pub missing_files: usize,
+    /// Bytes of the records that are not compacted yet.
+    pub dirty_bytes: u64,
+    /// The progress of the running pass of compaction, from 0 to 100.
+    pub pass_percent: Option<u32>,
+}
+
+impl ArchiveSummary {
+    fn of(status: &ArchiveStatus) -> Self {
+        Self {
+            size_bytes: status.size_bytes,
+            missing_files: status.missing_files,
+            dirty_bytes: status.dirty_bytes,
+            pass_percent: status.pass_progress.map(|progress| (progress * 100.0) as u32),
+        }
+    }
 }
 
 pub(crate) fn encode_head(head: &impl Serialize) -> Vec<u8> {
@@ -429,7 +487,18 @@ impl Forwarder {
         poll
     }
 
-    /// Begins a read of another node's replica. Returns the replica and the offset of the first record.
+    /// Does one step of a search for the newest record of a key, on another node's replica.
+    pub(crate) async fn find_newest(
+        &self,
+        node: NodeId,
+        partition: PartitionId,
+        query: &NewestQuery,
+    ) -> Result<Newest, ApiError> {
+        let request = BrokerRequest::FindNewest { partition, query: query.clone() };
+        Ok(self.read(node, &request, FRESHNESS_TIMEOUT + READ_TIMEOUT).await?.0)
+    }
+
+    /// Begins a read of another node's replica. Returns the replica and the offset at which the read begins.
     pub(crate) async fn begin_read(
         &self,
         node: NodeId,
@@ -512,7 +581,16 @@ impl RemoteReplica {
         Ok(read)
     }
 
-    /// Returns once there is a record at `next`. May be cancelled and called again.
+    /// Does one step of a search for the records of a key.
+    pub(crate) async fn read_key(&self, query: &KeyQuery) -> Result<(BoundedRead, KeyPosition), ApiError> {
+        let request = BrokerRequest::ReadKey { partition: self.partition, query: query.clone() };
+        let ((head, position), body) = self.forwarder.read(self.node, &request, FETCH_TIMEOUT).await?;
+        let (range, read) = decode_batches(self.node, head, body)?;
+        self.range.send_replace(range);
+        Ok((read, position))
+    }
+
+    /// Returns once the high watermark is above `next`. May be cancelled and called again.
     pub(crate) async fn wait_for(&mut self, next: Offset, until: Option<Offset>) -> Result<(), ApiError> {
         loop {
             if self.received.as_ref().is_some_and(|(from, _)| *from == next) {
@@ -556,9 +634,8 @@ fn decode_batches(node: NodeId, head: FetchAnswer, mut body: Bytes) -> Polled {
     }
     let batch = |head: BatchHead| {
         let bytes = (head.bytes <= body.len()).then(|| body.split_to(head.bytes))?;
-        let log_id = LogId { term: head.term, index: head.index };
         let append_time = head.append_time;
-        Some(StoredBatch { log_id, append_time, batch: Batch::from_trusted(bytes).ok()? })
+        Some(StoredBatch { term: head.term, append_time, batch: Batch::from_trusted(bytes).ok()? })
     };
     let batches: Option<Vec<StoredBatch>> = head.batches.into_iter().map(batch).collect();
     Ok((head.range, BoundedRead::Batches(batches.ok_or_else(|| malformed(node))?)))
@@ -626,9 +703,8 @@ mod tests {
                 node.produced.notified().await;
                 let mut batch = BatchBuilder::new(Compression::None);
                 batch.push(Timestamp::new(0), None, Some(b"v"), &[]).unwrap();
-                let log_id = LogId::default();
                 let append_time = Timestamp::new(0);
-                let stored = StoredBatch { log_id, append_time, batch: batch.build().unwrap() };
+                let stored = StoredBatch { term: Term::new(0), append_time, batch: batch.build().unwrap() };
                 let range = LogRange { log_start_offset: Offset::new(0), high_watermark: Offset::new(1) };
                 let head = FetchAnswer { range, batches: vec![BatchHead::of(&stored)], too_large: None };
                 Payload::new(vec![encode_head(&Ok::<_, ()>(head)).into(), stored.batch.into_bytes()])

@@ -1,4 +1,4 @@
-//! Counters of the records that pass through a node, and the lag of its open consume streams.
+//! Counters of the records that pass through a node and of its compaction, and the lag of its open consume streams.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
@@ -107,6 +107,67 @@ impl TopicTraffic {
         for counters in [&*self.total, &self.own] {
             counters.consumed.add(records, bytes);
         }
+    }
+}
+
+/// The outcome of a pass of compaction.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum PassResult {
+    Completed {
+        bytes_processed: u64,
+    },
+    /// The leader or the members of the partition have changed, or the settings of its topic.
+    Interrupted,
+    Failed,
+}
+
+/// Counts the passes of compaction on a node. A clone is another handle.
+#[derive(Clone, Debug, Default)]
+pub struct CompactionCounters(Arc<Passes>);
+
+#[derive(Debug, Default)]
+struct Passes {
+    completed: AtomicU64,
+    interrupted: AtomicU64,
+    failed: AtomicU64,
+    bytes_processed: AtomicU64,
+}
+
+impl CompactionCounters {
+    pub(crate) fn count(&self, result: PassResult) {
+        let passes = match result {
+            PassResult::Completed { bytes_processed } => {
+                self.0.bytes_processed.fetch_add(bytes_processed, Ordering::Relaxed);
+                &self.0.completed
+            }
+            PassResult::Interrupted => &self.0.interrupted,
+            PassResult::Failed => &self.0.failed,
+        };
+        passes.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Passes that ran to their end.
+    #[must_use]
+    pub fn completed(&self) -> u64 {
+        self.0.completed.load(Ordering::Relaxed)
+    }
+
+    /// Passes that ended because the leader, the members or the settings of their partition changed.
+    #[must_use]
+    pub fn interrupted(&self) -> u64 {
+        self.0.interrupted.load(Ordering::Relaxed)
+    }
+
+    /// Passes that ended with an error.
+    #[must_use]
+    pub fn failed(&self) -> u64 {
+        self.0.failed.load(Ordering::Relaxed)
+    }
+
+    /// Bytes that the completed passes have read and written.
+    #[must_use]
+    pub fn bytes_processed(&self) -> u64 {
+        self.0.bytes_processed.load(Ordering::Relaxed)
     }
 }
 

@@ -11,13 +11,15 @@ use tokio::time::timeout;
 use varve_env::telemetry::TraceContext;
 use varve_net::{PEER_PAYLOAD_BYTES_MAX, Payload, PeerHandler, PeerLane};
 use varve_replica::{Partition, Peers, Produce};
-use varve_storage::BoundedRead;
+use varve_storage::{BoundedRead, StoredBatch};
 use varve_types::{ApiError, Batch, NodeId, Offset, PartitionId, Reason};
 
+use crate::access::{Principal, RequestContext};
 use crate::broker::Broker;
-use crate::fetch::{ReadMemory, begin_read, log_end, tail};
+use crate::fetch::{ReadMemory, begin_read, find_newest, log_end, read_key, tail};
 use crate::forward::{
-    BatchHead, BeginReadAnswer, BrokerRequest, FetchAnswer, LogRange, ReplicaReport, decode, encode_head,
+    BatchHead, BeginReadAnswer, BrokerRequest, FetchAnswer, KeyQuery, LogRange, ReplicaReport, decode,
+    encode_head,
 };
 use crate::groups::GroupRequest;
 use crate::limits::{PEER_FETCH_BUDGET_BYTES, PEER_POLL_MAX, STREAM_PIECE_BYTES_MAX};
@@ -26,6 +28,10 @@ use crate::memory_budget::{Client, ClientBudget, MemoryBudget, with_memory};
 use crate::produce::{BatchSize, local_outcome};
 use crate::route::INITIAL_SYNC_TIMEOUT;
 use crate::shutdown::Shutdown;
+
+/// The context of work for another node, which has authorized its client.
+const PEER_CONTEXT: RequestContext =
+    RequestContext { principal: Principal::Anonymous, may_forward: false, trace: None };
 
 /// Answers the requests that arrive on peer connections. A clone is another handle.
 #[derive(Clone, Debug)]
@@ -107,8 +113,10 @@ async fn serve(
     Ok(match request {
         BrokerRequest::Produce { partition, expected_offset, acks, trace } => {
             let (target, replica) = local_replica(broker, partition)?;
-            // The frame's checksum covers the batch, and the sender has validated it.
+            // The frame's checksum covers the batch, and the sender has validated it. The header is checked here,
+            // because an entry that the log refuses would stop the replica.
             let batch = Batch::from_trusted(body)
+                .and_then(|batch| batch.check_dense().map(|()| batch))
                 .map_err(|error| ApiError::new(Reason::InvalidBatch, error.to_string()))?;
             let trace = trace.and_then(|trace| TraceContext::parse(trace.as_bytes()));
             // Only the batches of Kafka's clients may set `accept_unknown_producer`. They are not forwarded.
@@ -129,6 +137,14 @@ async fn serve(
                 wait_for_records(broker, &target, &replica, from, Duration::from_millis(wait_ms)).await?;
             }
             fetch(&target, &replica, from, until, bytes_max, budget).await?
+        }
+        BrokerRequest::ReadKey { partition, query } => {
+            let (target, replica) = readable_replica(broker, partition).await?;
+            fetch_key(broker, &target, &replica, query, budget).await?
+        }
+        BrokerRequest::FindNewest { partition, query } => {
+            let (target, replica) = readable_replica(broker, partition).await?;
+            encode_answer(find_newest(&broker.cpu_pool, &PEER_CONTEXT, &target, &replica, &query).await?)
         }
         BrokerRequest::LogEnd { partition } => {
             let (_, replica) = local_replica(broker, partition)?;
@@ -246,10 +262,39 @@ async fn fetch(
         batches: batches.iter().map(BatchHead::of).collect(),
         too_large,
     };
+    Ok(encode_batches(head, batches, memory))
+}
+
+/// Searches for the records of a key for another node.
+async fn fetch_key(
+    broker: &Broker,
+    target: &TopicPartition,
+    replica: &Partition,
+    mut query: KeyQuery,
+    budget: &ClientBudget,
+) -> Result<Payload, ApiError> {
+    query.bytes_max = query.bytes_max.min(PEER_PAYLOAD_BYTES_MAX);
+    let mut memory = ReadMemory::new(budget.clone(), 0);
+    if !memory.admit(query.bytes_max) {
+        memory.wait().await;
+        memory.count(query.bytes_max);
+    }
+    let (read, position) = read_key(&broker.cpu_pool, &PEER_CONTEXT, target, replica, &query).await?;
+    let (batches, too_large) = match read {
+        BoundedRead::Batches(batches) => (batches, None),
+        BoundedRead::TooLarge { bytes, append_time } => (Vec::new(), Some((bytes, append_time))),
+    };
+    let heads = batches.iter().map(BatchHead::of).collect();
+    let head = (FetchAnswer { range: LogRange::of(replica), batches: heads, too_large }, position);
+    Ok(encode_batches(head, batches, memory))
+}
+
+/// An answer with batches. It keeps `memory` until it is sent.
+fn encode_batches(head: impl Serialize, batches: Vec<StoredBatch>, memory: ReadMemory) -> Payload {
     // The head is dropped when the whole answer is sent.
     let head = with_memory(encode_head(&Ok::<_, ()>(head)).into(), memory.into_permit());
     let batches = batches.into_iter().map(|stored| stored.batch.into_bytes());
-    Ok(Payload::new([head].into_iter().chain(batches).collect()))
+    Payload::new([head].into_iter().chain(batches).collect())
 }
 
 async fn wait_for_records(

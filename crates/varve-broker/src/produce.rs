@@ -88,25 +88,14 @@ impl Broker {
     ) -> Result<Produced, ApiError> {
         let mut router = Router::new(self, ctx, target);
         loop {
-            let outcome = match router.leader().await? {
-                Route::Local(replica) => {
-                    let size = BatchSize::of(&produce.batch);
-                    // Moved, not cloned: the log writes the offset into the batch, and would have to copy a shared one.
-                    let outcome = async {
-                        self.check_epoch(&produce.batch)?;
-                        replica.enqueue(produce).await?.wait_or_return().await
-                    };
-                    local_outcome(router.target(), size, outcome).await
-                }
-                Route::Remote(node) => {
-                    let outcome = match self.forwarder.produce(node, router.target(), &produce).await {
-                        Ok(answer) => self.remote_outcome(router.target(), node, answer).await,
-                        Err(error) => Err(error),
-                    };
-                    outcome.map_err(|error| FailedProduce::new(error, Some(produce)))
-                }
+            let route = router.leader().await?;
+            let target = router.target();
+            let outcome = async {
+                let sent = self.send_batch(target, route, produce).await;
+                self.wait_for_outcome(target, sent).await
             };
-            match outcome {
+            // The time limit includes the wait for room in the partition's queue.
+            match timeout(CHANGE_TIMEOUT, outcome).await.map_err(|_| timed_out(target, CHANGE_TIMEOUT))? {
                 Ok(produced) => return Ok(produced),
                 Err(FailedProduce { error, produce: Some(returned) }) => {
                     router.retry(error).await?;
@@ -125,6 +114,39 @@ impl Broker {
         match newest {
             Some(current) if current > found => Err(ProduceError::Fenced { id, found, current }),
             _ => Ok(()),
+        }
+    }
+
+    /// Sends a batch to the leader of its partition. Waits while too many bytes of the partition are unanswered.
+    async fn send_batch(&self, target: &TopicPartition, route: Route, produce: Produce) -> SentBatch {
+        match route {
+            Route::Local(replica) => {
+                let size = BatchSize::of(&produce.batch);
+                // Moved, not cloned: the log writes the offset into the batch, and would have to copy a shared one.
+                let enqueued = async {
+                    self.check_epoch(&produce.batch)?;
+                    replica.enqueue(produce).await
+                };
+                match enqueued.await {
+                    Ok(pending) => SentBatch::Local(pending, size),
+                    Err(rejected) => SentBatch::Answered(Err(FailedProduce::rejected(target, rejected))),
+                }
+            }
+            Route::Remote(node) => match self.forwarder.produce(node, target, &produce).await {
+                Ok(answer) => SentBatch::Remote(node, answer, produce),
+                Err(error) => SentBatch::Answered(Err(FailedProduce::new(error, Some(produce)))),
+            },
+        }
+    }
+
+    async fn wait_for_outcome(&self, target: &TopicPartition, batch: SentBatch) -> Outcome {
+        match batch {
+            SentBatch::Local(pending, size) => local_outcome(target, size, pending.wait_or_return()).await,
+            SentBatch::Remote(node, answer, produce) => {
+                let outcome = self.remote_outcome(target, node, answer).await;
+                outcome.map_err(|error| FailedProduce::new(error, Some(produce)))
+            }
+            SentBatch::Answered(outcome) => outcome,
         }
     }
 
@@ -293,7 +315,7 @@ impl PendingProduce {
     pub async fn wait(self) -> Result<Produced, ApiError> {
         let Self { pipeline, target, _node } = self;
         let batch = pipeline.sent().pop_front().expect("each batch is waited for once, in its turn");
-        match pipeline.wait_for_outcome(&target, batch).await {
+        match pipeline.broker.wait_for_outcome(&target, batch).await {
             Ok(produced) => {
                 pipeline.is_leaderless.store(false, Ordering::Relaxed);
                 Ok(produced)
@@ -364,40 +386,8 @@ impl Pipeline {
 
     async fn send(&self, target: &TopicPartition, route: Route, produce: Produce) {
         let _lock = self.send_lock.lock().await;
-        let batch = self.send_locked(target, route, produce).await;
+        let batch = self.broker.send_batch(target, route, produce).await;
         self.sent().push_back(batch);
-    }
-
-    /// Sends a batch. The caller holds `send_lock`.
-    async fn send_locked(&self, target: &TopicPartition, route: Route, produce: Produce) -> SentBatch {
-        match route {
-            Route::Local(replica) => {
-                let size = BatchSize::of(&produce.batch);
-                let enqueued = async {
-                    self.broker.check_epoch(&produce.batch)?;
-                    replica.enqueue(produce).await
-                };
-                match enqueued.await {
-                    Ok(pending) => SentBatch::Local(pending, size),
-                    Err(rejected) => SentBatch::Answered(Err(FailedProduce::rejected(target, rejected))),
-                }
-            }
-            Route::Remote(node) => match self.broker.forwarder.produce(node, target, &produce).await {
-                Ok(answer) => SentBatch::Remote(node, answer, produce),
-                Err(error) => SentBatch::Answered(Err(FailedProduce::new(error, Some(produce)))),
-            },
-        }
-    }
-
-    async fn wait_for_outcome(&self, target: &TopicPartition, batch: SentBatch) -> Outcome {
-        match batch {
-            SentBatch::Local(pending, size) => local_outcome(target, size, pending.wait_or_return()).await,
-            SentBatch::Remote(node, answer, produce) => {
-                let outcome = self.broker.remote_outcome(target, node, answer).await;
-                outcome.map_err(|error| FailedProduce::new(error, Some(produce)))
-            }
-            SentBatch::Answered(outcome) => outcome,
-        }
     }
 
     fn may_send_again(&self, error: &ApiError) -> bool {
@@ -416,7 +406,7 @@ impl Pipeline {
         let later_batches = std::mem::take(&mut *self.sent());
         let mut later_outcomes = Vec::with_capacity(later_batches.len());
         for batch in later_batches {
-            later_outcomes.push(self.wait_for_outcome(target, batch).await);
+            later_outcomes.push(self.broker.wait_for_outcome(target, batch).await);
         }
         let can_send_again = |outcome: &Outcome| matches!(outcome, Err(failed) if failed.produce.is_some());
         if !later_outcomes.iter().all(can_send_again) {
@@ -434,7 +424,7 @@ impl Pipeline {
                 // Sent again after any error, because the missing batch before it may be the cause.
                 Err(FailedProduce { produce: Some(produce), .. }) if has_leader => {
                     match self.leader(target).await {
-                        Ok((target, route)) => self.send_locked(&target, route, produce).await,
+                        Ok((target, route)) => self.broker.send_batch(&target, route, produce).await,
                         Err(error) => SentBatch::Answered(Err(FailedProduce::new(error, Some(produce)))),
                     }
                 }

@@ -18,7 +18,8 @@ use varve_env::telemetry::Telemetry;
 use varve_env::{Env, SeededEntropy};
 use varve_net::{OpenGate, PeerClient, PeerHandler, PeerIdentity, PeerNetwork, serve_peer};
 use varve_replica::{
-    Acks, CommandLog, CommandLogSettings, MemoryNetwork, Partition, Peers, Produce, RaftSettings, RaftTiming,
+    Acks, CommandLog, CommandLogSettings, CompactionLimits, MemoryNetwork, Partition, Peers, Produce,
+    RaftSettings, RaftTiming,
 };
 use varve_storage::{Storage, StorageConfig};
 use varve_types::{
@@ -346,6 +347,7 @@ async fn config(
         },
         timing,
         retention_interval: Duration::from_secs(3600),
+        compaction_limits: CompactionLimits::default(),
         group_retention: Duration::from_secs(3600),
         produce_bytes_in_flight_max: 1 << 20,
     }

@@ -25,10 +25,10 @@ use crate::{Client, ClientError};
 
 /// Consumes the records of a topic. Created by [`Client::consumer`].
 ///
-/// The records of a partition are delivered in order, each once and without gaps. There is no order between
-/// partitions. The consumer reads ahead within the limits of [`ConsumerBuilder::prefetch_responses`], and then applies
-/// back-pressure to the servers. A broken stream is reopened at the next offset, if necessary on another
-/// server.
+/// The records of a partition are delivered in order, each once. Their offsets increase, but not always by one:
+/// compaction leaves gaps. There is no order between partitions. The consumer reads ahead within the limits of
+/// [`ConsumerBuilder::prefetch_responses`], and then applies back-pressure to the servers. A broken stream is reopened
+/// at the next offset, if necessary on another server.
 ///
 /// Partitions that are added to the topic are read from their start. If the topic is deleted and created
 /// again, the consumer returns [`ClientError::TopicRecreated`] once, and then reads the new topic from its
@@ -123,9 +123,7 @@ impl Consumer {
     /// Reduces a batch to the number of records still to return.
     fn cut(&mut self, mut batch: ConsumedBatch) -> ConsumedBatch {
         if let Some(left) = &mut self.records_left {
-            let taken = batch.record_count().min(*left);
-            batch.wanted.end = batch.wanted.start + taken;
-            *left -= taken;
+            *left -= batch.truncate(*left);
         }
         batch
     }

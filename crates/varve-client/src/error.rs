@@ -7,7 +7,7 @@ use tonic::Status;
 use varve_api::status::from_status;
 use varve_tls::HandshakeError;
 use varve_types::{
-    ApiError, BatchError, BuildError, InvalidTopicName, Offset, PushError, Reason, TopicId, TopicName, meta,
+    ApiError, BatchError, BuildError, InvalidTopicName, PushError, Reason, TopicId, TopicName, meta,
 };
 
 use crate::AddressError;
@@ -36,16 +36,6 @@ pub enum ClientError {
         partition: u32,
         /// The problem of the batch.
         source: Arc<BatchError>,
-    },
-    /// The server skipped records.
-    #[error("partition {partition}: received offset {found} instead of {expected}; report this as a bug")]
-    Gap {
-        /// The partition that was read.
-        partition: u32,
-        /// The expected offset.
-        expected: Offset,
-        /// The received offset.
-        found: Offset,
     },
     /// The topic was deleted and created again. The consumer continues with the first record of the new
     /// topic. Offsets stored for the old topic are invalid.

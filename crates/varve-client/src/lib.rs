@@ -16,8 +16,9 @@
 //!   **Consumers** continue at the next offset on another server if theirs fails, drains, lags or has damaged
 //!   data.
 //!
-//! Where to start: [`Client::connect`], then [`Client::producer`], [`Client::consumer`], [`Client::group`] and
-//! [`Client::admin`]. The module [`unstable`] is for Varve's own programs, and can change in any release.
+//! Where to start: [`Client::connect`], then [`Client::producer`], [`Client::consumer`], [`Client::group`],
+//! [`Client::get`] and [`Client::admin`]. The module [`unstable`] is for Varve's own programs, and can change in any
+//! release.
 //!
 //! ```no_run
 //! # async fn quickstart() -> Result<(), varve_client::ClientError> {
@@ -46,6 +47,7 @@ mod channel;
 mod client;
 mod consumer;
 mod error;
+mod get;
 mod group;
 mod members;
 mod metadata;
@@ -67,6 +69,7 @@ pub use consumer::{
     ReadConsistency, ReadFrom,
 };
 pub use error::{ClientError, TlsProblem};
+pub use get::Get;
 pub use group::{
     AUTO_COMMIT_INTERVAL, GroupBuilder, GroupConsumer, OffsetReset, Rebalance, SESSION_TIMEOUT,
     TopicPartition,

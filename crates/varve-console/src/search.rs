@@ -33,7 +33,7 @@ pub(crate) type Cursor = BTreeMap<u32, u64>;
 #[derive(Debug, Clone)]
 pub(crate) struct Search {
     pub(crate) topic: TopicName,
-    /// Only records with this key.
+    /// Only records with this key. The servers find them, by their index if the topic has one.
     pub(crate) key: Option<Vec<u8>>,
     /// Only records whose value contains this.
     pub(crate) text: Option<Vec<u8>>,
@@ -54,7 +54,7 @@ pub(crate) struct Listing {
     pub(crate) next: Cursor,
     /// Whether there are no further records.
     pub(crate) is_end: bool,
-    /// Number of records that were read.
+    /// Number of records that were read, or of offsets that the servers have searched for a key.
     pub(crate) searched: u64,
 }
 
@@ -135,24 +135,30 @@ impl Search {
             is_end: before <= since,
             ..PartitionRecords::default()
         };
+        // In offsets. It grows beyond `WINDOW_MAX` where most offsets are missing.
         let mut window = RECORDS_MAX as u64;
         while !part.is_end && !part.is_full(start, partitions) {
             let from = part.next.saturating_sub(window).max(since);
-            let mut request = request(&self.topic, partition, Start::Offset(from), window);
+            let mut request = self.request(partition, Start::Offset(from), WINDOW_MAX);
             request.bounds =
                 request.bounds.map(|bounds| v1::ReadBounds { until_offset: Some(part.next), ..bounds });
             // A follower may lack the newest records for a moment.
             request.min_applied_offset = Some(part.next);
             let read = client.unstable().consume(request).await?;
             if read.next_offset < part.next {
-                // Large records: the answer has only the first ones of the window.
-                window = (window / 2).min(read.records.len() as u64).max(1);
+                // Large or many records: the answer has only the first ones of the window.
+                // With a key, their number says nothing about the offsets that they span.
+                let returned = if self.key.is_some() { window } else { read.records.len() as u64 };
+                window = (window / 2).min(returned).max(1);
                 continue;
             }
             let first = from.max(read.log_start_offset);
+            part.searched += self.searched(&read, first);
             (part.next, part.is_end) = (part.next.min(first), first <= since.max(read.log_start_offset));
+            if read.records.len() as u64 <= WINDOW_MAX / 2 {
+                window = window.saturating_mul(2);
+            }
             part.add(self, read.records.into_iter().rev());
-            window = (window * 2).min(WINDOW_MAX);
         }
         Ok(part)
     }
@@ -169,12 +175,30 @@ impl Search {
         let window = if self.has_filter() { WINDOW_MAX } else { RECORDS_MAX as u64 };
         let mut part = PartitionRecords { partition, ..PartitionRecords::default() };
         while !part.is_end && !part.is_full(start, partitions) {
-            let read = client.unstable().consume(request(&self.topic, partition, from, window)).await?;
+            let read = client.unstable().consume(self.request(partition, from, window)).await?;
+            let first = match from {
+                Start::Offset(offset) => offset.max(read.log_start_offset),
+                _ => read.records.first().map_or(read.next_offset, |record| record.offset),
+            };
+            part.searched += self.searched(&read, first);
             (part.next, part.is_end) = (read.next_offset, read.next_offset >= read.high_watermark);
             part.add(self, read.records.into_iter());
             from = Start::Offset(part.next);
         }
         Ok(part)
+    }
+
+    fn request(&self, partition: u32, start: Start, records_max: u64) -> v1::ConsumeRequest {
+        let key = self.key.as_deref().map(Bytes::copy_from_slice);
+        v1::ConsumeRequest { key, ..request(&self.topic, partition, start, records_max) }
+    }
+
+    /// What a read from the offset `first` adds to [`Listing::searched`].
+    fn searched(&self, read: &v1::ConsumeResponse, first: u64) -> u64 {
+        match self.key {
+            Some(_) => read.next_offset.saturating_sub(first),
+            None => read.records.len() as u64,
+        }
     }
 
     fn matches(&self, record: &v1::Record) -> bool {
@@ -189,7 +213,6 @@ impl PartitionRecords {
     /// Adds the matching records of a read.
     fn add(&mut self, search: &Search, records: impl Iterator<Item = v1::Record>) {
         for mut record in records {
-            self.searched += 1;
             if search.matches(&record) {
                 // The fields are slices of the response. Without a copy, each match would keep all of it in memory.
                 let headers = record.headers.iter_mut().map(|header| &mut header.value);
@@ -208,7 +231,8 @@ impl PartitionRecords {
     }
 }
 
-/// Reads one record; `None` if there is none at this offset.
+/// Reads the record at an offset, or the next one if compaction has removed it; `None` if the offset is outside of the
+/// log.
 pub(crate) async fn read_record(
     client: &Client,
     topic: &TopicName,
@@ -221,7 +245,8 @@ pub(crate) async fn read_record(
         ..request(topic, partition, Start::Offset(offset), 1)
     };
     let read = client.unstable().consume(request).await?;
-    Ok(read.records.into_iter().find(|record| record.offset == offset))
+    let record = read.records.into_iter().next();
+    Ok(record.filter(|record| (read.log_start_offset..=record.offset).contains(&offset)))
 }
 
 fn request(topic: &TopicName, partition: u32, start: Start, records_max: u64) -> v1::ConsumeRequest {

@@ -349,6 +349,7 @@ mod tests {
             br#"{"command":"create_topic","topic":"events","partitions":3,"replication_factor":1,"created_ms":5,"settings":{},"alive":[1,2]}"#,
             br#"{"command":"create_groups_topic","created_ms":5,"alive":[1]}"#,
             br#"{"command":"alter_topic","topic":"events","partitions":4,"settings":{"retention_ms":null}}"#,
+            br#"{"command":"alter_topic","topic":"users","settings":{"cleanup_policy":"compact","min_compaction_lag_ms":1,"max_compaction_lag_ms":2,"min_cleanable_dirty_ratio":300000,"delete_retention_ms":3,"segment_ms":null}}"#,
             br#"{"command":"alter_topic","topic":"events","replication_factor":3,"settings":{}}"#,
             br#"{"command":"register_node","name":"n1","rpc_addr":"h:1","gossip_addr":"h:2","rack":"a","feature_level":1}"#,
             br#"{"command":"register_node","name":"n1","rpc_addr":"h:1","gossip_addr":"h:2","rack":"a","feature_level":1,"replaces":3}"#,

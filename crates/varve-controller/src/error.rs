@@ -67,6 +67,16 @@ pub enum MetadataError {
         "the topics have more than {SETTINGS_WITHOUT_EFFECT_BYTES_MAX} bytes of settings that have no effect on this server: remove some of these settings"
     )]
     SettingsTooLong,
+    /// Records would be due for compaction before they may be compacted.
+    #[error(
+        "the maximum compaction lag ({max_ms} ms) must be at least the minimum compaction lag ({min_ms} ms)"
+    )]
+    CompactionLags {
+        /// The minimum lag, in milliseconds.
+        min_ms: u64,
+        /// The maximum lag, in milliseconds.
+        max_ms: u64,
+    },
     /// A subject has too many named producers.
     #[error(
         "{subject:?} has reached the limit of {NAMED_PRODUCERS_OF_SUBJECT_MAX} named producers; use fewer names, producers without a name, or another subject"

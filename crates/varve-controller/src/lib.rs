@@ -45,7 +45,7 @@ pub use nodes::{Node, NodeState};
 pub use placements::Placement;
 pub use plan::plan;
 pub use producers::{ProducerIdentity, ProducerOwner};
-pub use settings::{CleanupPolicy, SettingsChange, TopicSettings};
+pub use settings::{CleanupPolicy, DirtyRatio, SettingsChange, TopicSettings};
 pub use topic::{Topic, TopicKind};
 pub use users::{ScramMechanism, Secret, User};
 pub use voters::{controller_voters, controller_voters_wanted};

@@ -469,6 +469,30 @@ mod tests {
     }
 
     #[test]
+    fn maximum_compaction_lag_cannot_be_below_the_minimum() {
+        let mut metadata = with_one_node();
+        metadata.apply(&create("a", 1)).unwrap();
+        let mut change = |min_compaction_lag_ms, max_compaction_lag_ms| {
+            metadata.apply(&Command::AlterTopic {
+                topic: "a".to_owned(),
+                partitions: None,
+                replication_factor: None,
+                settings: SettingsChange {
+                    min_compaction_lag_ms,
+                    max_compaction_lag_ms,
+                    ..SettingsChange::default()
+                },
+                alive: Vec::new(),
+            })
+        };
+        change(Some(Some(10)), None).unwrap();
+        let refused = change(None, Some(Some(9))).unwrap_err();
+        assert_eq!(refused, MetadataError::CompactionLags { min_ms: 10, max_ms: 9 });
+        change(None, Some(Some(10))).unwrap();
+        change(Some(None), Some(Some(9))).unwrap();
+    }
+
+    #[test]
     fn the_groups_topic_is_created_once_and_belongs_to_the_cluster() {
         let mut metadata = with_one_node();
         assert!(metadata.apply(&create(Topic::GROUPS, 1)).is_err());

@@ -21,7 +21,8 @@ pub use varve_replica::fuzzing::committed_entries;
 pub type Target = fn(&[u8]);
 
 /// All targets, by the names of their directories in `seeds/`.
-pub const TARGETS: [(&str, Target); 11] = [
+pub const TARGETS: [(&str, Target); 12] = [
+    ("archive_files", archive_files),
     ("certificate_names", certificate_names),
     ("committed_entries", committed_entries),
     ("data_files", data_files),
@@ -53,7 +54,13 @@ const POLICY_BYTES_MAX: usize = 4096;
 /// Maximum number of commands in one input of [`metadata_commands`].
 const COMMANDS_MAX: usize = 64;
 
-/// Decodes, validates and reads record batches, with and without verifying their checksums.
+/// Decodes and searches an archive file, and decodes and applies manifests and their changes.
+pub fn archive_files(data: &[u8]) {
+    varve_archive::fuzzing::file(data);
+    varve_archive::fuzzing::manifest(data);
+}
+
+/// Decodes, validates, reads and compacts record batches, with and without verifying their checksums.
 ///
 /// # Panics
 /// If a valid batch has an invalid record, or if its records do not match its header.
@@ -74,15 +81,23 @@ fn read_batch(batch: &Batch) {
         assert!(!valid, "a valid batch cannot be decompressed");
         return;
     };
-    let mut count = 0;
+    let mut offsets = Vec::new();
     for record in records.into_owned() {
         match record {
-            Ok(record) => assert_eq!(record.offset, batch.base_offset() + count),
+            Ok(record) => offsets.push(record.offset),
             Err(error) => return assert!(!valid, "a valid batch has an invalid record: {error}"),
         }
-        count += 1;
     }
-    assert_eq!(count, u64::from(batch.record_count()));
+    assert_eq!(offsets.len(), batch.record_count() as usize);
+    assert!(offsets.is_sorted_by(|a, b| a < b));
+    assert!(offsets.iter().all(|offset| (batch.base_offset()..=batch.last_offset()).contains(offset)));
+
+    let compacted = batch.retain(&BATCH_LIMITS, |record| record.offset != offsets[0]);
+    if let Some(compacted) = compacted.expect("readable records can be compacted") {
+        let records = compacted.records(&BATCH_LIMITS).expect("a compacted batch can be decompressed");
+        let remaining = records.iter().map(|record| record.expect("its records are well-formed").offset);
+        assert!(remaining.eq(offsets[1..].iter().copied()));
+    }
 }
 
 /// Extracts the subject and the node of a certificate.

@@ -2,8 +2,9 @@
 
 use std::path::PathBuf;
 use thiserror::Error;
-use varve_storage::{Damage, OpenError, StopReason};
-use varve_types::{NodeId, Offset, PartitionId, ProducerEpoch, ProducerId, Sequence};
+use varve_archive::FormatError;
+use varve_storage::{ArchiveError, Damage, OpenError, StopReason};
+use varve_types::{BatchError, NodeId, Offset, PartitionId, ProducerEpoch, ProducerId, Sequence};
 
 /// A replica could not be opened.
 #[derive(Debug, Error)]
@@ -197,6 +198,12 @@ pub enum ReadError {
         /// The first offset that is not committed.
         high_watermark: Offset,
     },
+    /// This replica lacks the archive file with this offset, and tries to fetch it. Another replica may have it.
+    #[error("this replica has not fetched the records at offset {offset} yet: try again")]
+    Missing {
+        /// The first offset that cannot be read.
+        offset: Offset,
+    },
     /// The bytes on disk fail their checksum.
     #[error("the log is damaged: {0}")]
     Damaged(Damage),
@@ -220,4 +227,38 @@ pub enum ReadError {
     /// The replica is shutting down.
     #[error("the partition is shutting down")]
     ShuttingDown,
+}
+
+/// A pass of compaction has ended early. The files that it has committed remain, and the next pass continues from there.
+#[derive(Debug, Error)]
+pub enum CompactionError {
+    /// The leader or the members have changed, or a trim has deleted a file.
+    #[error("the leader, the replicas or the log start have changed during the pass")]
+    Interrupted,
+    /// A majority has not confirmed a new file in time.
+    #[error("too few replicas have stored a new archive file: check their disks and connections")]
+    NoMajority,
+    /// An archive file cannot be read or written.
+    #[error(transparent)]
+    Archive(#[from] ArchiveError),
+    /// The records cannot be read.
+    #[error(transparent)]
+    Read(#[from] ReadError),
+    /// The tail cannot be read.
+    #[error(transparent)]
+    Log(#[from] varve_storage::ReadError),
+    /// A new file has an invalid format.
+    #[error(transparent)]
+    Format(#[from] FormatError),
+    /// The records of a batch cannot be decoded, or not be encoded again.
+    #[error("a batch cannot be compacted: {0}")]
+    Batch(#[from] BatchError),
+}
+
+impl CompactionError {
+    /// Whether this happens in normal operation, and needs no attention.
+    #[must_use]
+    pub fn is_interruption(&self) -> bool {
+        matches!(self, Self::Interrupted | Self::Archive(ArchiveError::Closed))
+    }
 }

@@ -6,13 +6,17 @@
 //!
 //! A produced record passes [`Partition::enqueue`], the proposer (`raft/proposer.rs`), which checks it, and openraft,
 //! which appends it (`raft/log_store.rs`), replicates it and applies it once it is committed (`raft/state_machine.rs`).
-//! Start reading there.
+//! Start reading there. [`Partition::compact`] later moves records to the archive, whose files the members fetch from
+//! each other (`raft/archive_files.rs`).
 //!
 //! This crate must not depend on gRPC, gossip or cluster policy.
 
+mod archive;
 mod command_log;
+mod compaction;
 mod erased_arc;
 mod error;
+mod key_search;
 mod metrics;
 mod offline;
 mod partition;
@@ -26,7 +30,9 @@ mod shared_read;
 mod status;
 
 pub use command_log::{CommandLog, StateMachine};
-pub use error::{OpenReplicaError, ProduceError, RaftGroupError, ReadError};
+pub use compaction::Compacted;
+pub use error::{CompactionError, OpenReplicaError, ProduceError, RaftGroupError, ReadError};
+pub use key_search::{KeyRead, Newest, Searched};
 pub use offline::{StoredOffsets, read_state};
 pub use partition::{Partition, ProgressWatcher};
 pub use produce::{Acks, Pending, Produce, Produced, RejectedProduce};
@@ -37,11 +43,12 @@ pub use raft::{PeerError, PeerNetwork, PeerRequest, PeerResponse, Peers, WireNet
 pub use raw_commands::RawCommands;
 pub use read::{Consistency, Start};
 pub use settings::{
-    COMMAND_BYTES_MAX, COMMAND_STATE_BYTES_MAX, CommandLogSettings, IN_FLIGHT_BYTES_MAX, PartitionSettings,
-    RaftSettings, RaftTiming,
+    ARCHIVE_RATE_DEFAULT, COMMAND_BYTES_MAX, COMMAND_STATE_BYTES_MAX, CommandLogSettings,
+    IN_FLIGHT_BYTES_MAX, PartitionSettings, RaftSettings, RaftTiming,
 };
 pub use shared_read::SharedRead;
-pub use status::{FollowerState, LaggingFollower, PartitionStatus, Progress, RaftMembers};
+pub use status::{ArchiveStatus, FollowerState, LaggingFollower, PartitionStatus, Progress, RaftMembers};
+pub use varve_archive::{CompactionLimits, CompactionPolicy};
 
 /// Entry points of the fuzz targets.
 #[cfg(any(test, feature = "testing"))]

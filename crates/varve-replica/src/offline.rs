@@ -31,9 +31,11 @@ impl StoredOffsets {
         // The file `snapshot` of a data partition contains the applied position. It is not an error if the file is
         // missing or damaged, because a node can start without it.
         let applied = storage.snapshot(id).ok().flatten().and_then(EndState::decode).unwrap_or_default();
+        // Only committed records are trimmed or archived, even by an entry that is not committed itself.
+        let high_watermark = applied.next_offset.max(end.log_start_offset).max(end.manifest.end());
         Ok(Self {
             log_start_offset: end.log_start_offset,
-            high_watermark: applied.next_offset.max(end.log_start_offset),
+            high_watermark,
             next_offset: end.next_offset,
             last_term: end.last.unwrap_or_default().term,
         })

@@ -15,10 +15,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use varve_env::Env;
-use varve_storage::{
-    self as storage, BoundedRead, Damage, Entry, LogId, OpenError, PartitionConfig, PartitionLog, Storage,
-    TimestampedOffset,
-};
+use varve_storage::{BoundedRead, Damage, Entry, LogId, OpenError, PartitionConfig, PartitionLog, Storage};
 use varve_types::{NodeId, Offset, PartitionId, Timestamp};
 
 /// Pause between attempts to reach a leader in [`Partition::wait_initial_sync`].
@@ -176,8 +173,11 @@ impl Partition {
     /// batches at the end of the log, and only the size of a first batch that exceeds `max_bytes`. `until` is an
     /// exclusive upper offset.
     ///
+    /// Compaction leaves gaps. Below `until` and the high watermark, there always is a first batch, but it may begin after
+    /// `from`, even after `until`, or have no records from `from` on.
+    ///
     /// # Errors
-    /// If `from` was deleted or is beyond the high watermark, or the data is damaged.
+    /// If `from` was deleted or is beyond the high watermark, or the data is damaged or not on this replica yet.
     pub async fn read_within(
         &self,
         from: Offset,
@@ -193,7 +193,16 @@ impl Partition {
         let high_watermark = self.progress().high_watermark;
         self.check_range(from)?;
         let until = until.map_or(high_watermark, |until| until.min(high_watermark));
-        if from >= until { Ok(BoundedRead::EMPTY) } else { self.read_log(from, until, max_bytes).await }
+        if from >= until {
+            return Ok(BoundedRead::EMPTY);
+        }
+        if from >= self.group().archive_end()
+            && let Some(batches) = self.log().try_read_cached(from, until, max_bytes)
+        {
+            return Ok(BoundedRead::of(batches, max_bytes));
+        }
+        let partition = self.clone();
+        self.shared.env.blocking.run(move || partition.read_blocking(from, until, max_bytes)).await
     }
 
     /// Returns the high watermark, after making it as fresh as `consistency` requires.
@@ -235,36 +244,14 @@ impl Partition {
             Start::Time(time) => {
                 // If no record has this time yet, a record that is appended during the search may be the first one.
                 let high_watermark = self.progress().high_watermark;
-                let log = self.log().clone();
-                let found = self.shared.env.blocking.run(move || log.offset_at_time(time)).await;
-                found.map_err(|error| self.read_error(Offset::default(), error))?.unwrap_or(high_watermark)
+                let partition = self.clone();
+                let found = self.shared.env.blocking.run(move || partition.offset_at_time(time)).await?;
+                found.unwrap_or(high_watermark)
             }
         };
         // Read now: the log may have been trimmed during the search.
         let Progress { high_watermark, log_start_offset, .. } = self.progress();
         Ok(offset.clamp(log_start_offset, high_watermark))
-    }
-
-    /// The first committed record with a create time of at least `time`; `None` if there is none. Producers set the
-    /// create times, which can be in any order, while [`Start::Time`] refers to append times.
-    ///
-    /// Blocks on the disk, and decompresses batches: the caller limits how many searches run at a time.
-    ///
-    /// # Errors
-    /// If the log is damaged or cannot be read.
-    pub fn offset_at_create_time(&self, time: Timestamp) -> Result<Option<TimestampedOffset>, ReadError> {
-        let found = self.log().offset_at_create_time(time, self.progress().high_watermark);
-        found.map_err(|error| self.read_error(Offset::default(), error))
-    }
-
-    /// The committed record with the greatest create time, the first one if there are several; `None` if there are no
-    /// records. Blocks like [`Partition::offset_at_create_time`].
-    ///
-    /// # Errors
-    /// If the log is damaged or cannot be read.
-    pub fn max_create_time(&self) -> Result<Option<TimestampedOffset>, ReadError> {
-        let found = self.log().max_create_time(self.progress().high_watermark);
-        found.map_err(|error| self.read_error(Offset::default(), error))
     }
 
     /// Deletes the records before `before`, or before the high watermark if that is lower, and frees the segments that
@@ -303,9 +290,16 @@ impl Partition {
             return Ok(None);
         }
         let start = self.progress().log_start_offset;
-        let Some(before) = self.log().prepare_trim(now).filter(|before| *before > start) else {
+        let mut before = self.log().prepare_trim(now).unwrap_or(start);
+        if group.archive_end() > start {
+            let partition = self.clone();
+            let point = self.shared.env.blocking.run(move || partition.archive_trim_point(now)).await;
+            // A file that cannot be read is trimmed after it was fetched again, or when all its records have expired.
+            before = before.max(point.unwrap_or(start));
+        }
+        if before <= start {
             return Ok(None);
-        };
+        }
         // Deletes nothing right after a start, while the high watermark is not known yet.
         let new_start = self.trim(before).await?;
         Ok((new_start > start).then_some(new_start))
@@ -326,7 +320,8 @@ impl Partition {
             last: log.last_log_id(),
             next_offset: log.next_offset(),
             last_append_time: log.last_append_time(),
-            size_bytes: log.size_bytes(),
+            size_bytes: log.size_bytes() + log.archive().size_bytes(),
+            archive: self.archive_status(),
             damage: log.damage(),
             disk_full: log.is_full(),
             stopped: self.has_stopped(),
@@ -357,6 +352,12 @@ impl Partition {
         self.group().followers()
     }
 
+    /// The number of archive files that a member still has to fetch, while a change of the members waits for that.
+    #[must_use]
+    pub fn files_missing_on(&self, node: NodeId) -> u32 {
+        self.group().files_missing_on().get(&node).copied().unwrap_or(0)
+    }
+
     /// The followers that lack entries of the log. Empty unless this replica leads.
     pub async fn lagging_followers(&self) -> Vec<LaggingFollower> {
         let behind = self.followers().into_iter().filter(|(_, state)| state.lag_entries > 0);
@@ -374,7 +375,7 @@ impl Partition {
     }
 
     /// Adds a learner, unless the node is already a member, and waits until it has caught up: until it lags behind by
-    /// less than one election timeout. The caller sets a timeout; a learner that was added remains after it, and a
+    /// less than one election timeout, and has all archive files. The caller sets a timeout; a learner that was added remains after it, and a
     /// repeated call continues to wait.
     ///
     /// # Errors
@@ -392,7 +393,8 @@ impl Partition {
     }
 
     /// Replaces the set of voters at once. New voters must already be learners with entries. A removed voter leaves the
-    /// group. If the new set is smaller, this first waits until a majority of it has caught up. Cancelling this future
+    /// group. If the new set is smaller, this first waits until a majority of it has caught up. It always waits until a
+    /// majority of it has all archive files. Cancelling this future
     /// does not cancel a change that has begun; repeating the call completes a change that a failed leader has left half
     /// done ([`RaftMembers::changing`]).
     ///
@@ -431,11 +433,11 @@ impl Partition {
         self.group().stop().await;
     }
 
-    fn group(&self) -> &Arc<RaftGroup> {
+    pub(crate) fn group(&self) -> &Arc<RaftGroup> {
         &self.shared.group
     }
 
-    fn log(&self) -> &PartitionLog {
+    pub(crate) fn log(&self) -> &PartitionLog {
         self.group().log()
     }
 
@@ -452,39 +454,6 @@ impl Partition {
             Err(ReadError::BeyondTail { offset, log_start_offset, high_watermark })
         } else {
             Ok(())
-        }
-    }
-
-    async fn read_log(
-        &self,
-        from: Offset,
-        until: Offset,
-        max_bytes: usize,
-    ) -> Result<BoundedRead, ReadError> {
-        let log = self.log();
-        if let Some(batches) = log.try_read_cached(from, until, max_bytes) {
-            return Ok(BoundedRead::of(batches, max_bytes));
-        }
-        let log = log.clone();
-        let read = self.shared.env.blocking.run(move || log.read_within(from, until, max_bytes)).await;
-        read.map_err(|error| self.read_error(from, error))
-    }
-
-    fn read_error(&self, offset: Offset, error: storage::ReadError) -> ReadError {
-        let Progress { high_watermark, log_start_offset, .. } = self.progress();
-        match error {
-            storage::ReadError::Trimmed { log_start } => {
-                ReadError::Trimmed { offset, log_start_offset: log_start, high_watermark }
-            }
-            storage::ReadError::Purged { .. } => {
-                ReadError::Trimmed { offset, log_start_offset, high_watermark }
-            }
-            storage::ReadError::Damaged(damage) => ReadError::Damaged(damage),
-            storage::ReadError::Stopped(reason) => ReadError::Stopped(reason),
-            storage::ReadError::File(error) => {
-                ReadError::Io { file: error.path.clone(), reason: error.source.to_string() }
-            }
-            other => ReadError::Io { file: Default::default(), reason: other.to_string() },
         }
     }
 }

@@ -22,7 +22,7 @@ pub enum Start {
     Offset(Offset),
     /// The first record with this append time or a later one.
     Time(Timestamp),
-    /// This many records before the end of the log, or the first record that is kept.
+    /// This many offsets before the end of the log, or the first record that is kept.
     TailMinus(u64),
     /// After the last committed record.
     Tail,

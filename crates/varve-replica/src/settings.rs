@@ -26,9 +26,12 @@ pub const COMMAND_BYTES_MAX: usize = 1024 * 1024;
 
 /// Maximum size of the encoded state of a [`CommandLog`](crate::CommandLog), in bytes: a snapshot is sent as one frame.
 /// A larger state gets no snapshots, and its log keeps all commands.
-pub const COMMAND_STATE_BYTES_MAX: usize = 16 * 1024 * 1024;
+pub const COMMAND_STATE_BYTES_MAX: usize = 20 * 1024 * 1024;
 
 const _: () = assert!(COMMAND_STATE_BYTES_MAX + 1024 * 1024 <= varve_net::PEER_PAYLOAD_BYTES_MAX);
+
+/// Default limit of a node for building, fetching and verifying archive files, in bytes per second.
+pub const ARCHIVE_RATE_DEFAULT: u64 = 64 * 1024 * 1024;
 
 /// Settings of one partition.
 #[derive(Clone, Debug, Default)]

@@ -10,6 +10,8 @@ use varve_types::{Index, NodeId, Offset, Term, Timestamp};
 pub struct Progress {
     /// The first offset that is not committed.
     pub high_watermark: Offset,
+    /// The first offset of an open transaction, or else the high watermark. The archive ends at or below it.
+    pub last_stable_offset: Offset,
     /// The first offset that is kept.
     pub log_start_offset: Offset,
     /// The leader, if known.
@@ -33,6 +35,7 @@ impl CommitState {
     pub(crate) fn unknown() -> Self {
         let progress = Progress {
             high_watermark: Offset::default(),
+            last_stable_offset: Offset::default(),
             log_start_offset: Offset::default(),
             leader: None,
             term: Term::default(),
@@ -52,14 +55,35 @@ pub struct PartitionStatus {
     pub next_offset: Offset,
     /// Append time of the last entry.
     pub last_append_time: Timestamp,
-    /// Size on disk in bytes.
+    /// Size of the tail and the archive on disk, in bytes.
     pub size_bytes: u64,
+    /// The archive, and what is left to compact.
+    pub archive: ArchiveStatus,
     /// The damage that was found, if any.
     pub damage: Option<Damage>,
     /// Whether the log's disk is full.
     pub disk_full: bool,
     /// Whether the replica has stopped, by request or after a failure. It does not resume by itself.
     pub stopped: bool,
+}
+
+/// The archive of a partition, according to the manifest that a replica has applied.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct ArchiveStatus {
+    /// Number of files.
+    pub files: usize,
+    /// Number of files that this replica lacks, or that are damaged here.
+    pub missing_files: usize,
+    /// Size of all files in bytes.
+    pub size_bytes: u64,
+    /// The offset from which records are read from the tail.
+    pub end: Offset,
+    /// Below this offset, each key has at most one record.
+    pub clean_end: Offset,
+    /// Estimated size of the records from `clean_end` on, in bytes.
+    pub dirty_bytes: u64,
+    /// The progress of the running pass of compaction, from 0 to 1. Only a leader runs passes.
+    pub pass_progress: Option<f64>,
 }
 
 /// The members of a group according to its newest membership entry, committed or not.
@@ -130,7 +154,7 @@ impl LaggingFollower {
         let until = Index::new(first.get().saturating_add(SEARCHED_ENTRIES_MAX));
         let found = log.entries(first, until, SEARCHED_BYTES_MAX).unwrap_or_default();
         // If the first missing entry is purged, the follower lacks all records that remain.
-        let from = found.first().map_or(log.log_start_offset(), |entry| entry.base_offset);
+        let from = found.first().map_or(log.tail_start(), |entry| entry.base_offset);
         let records = end.get().saturating_sub(from.get());
         let first_missing = found.iter().find(|entry| entry.record_count > 0).or(found.first());
         Self {

@@ -9,7 +9,7 @@ use thiserror::Error;
 use varve_broker::limits::PRODUCE_BYTES_IN_FLIGHT_MAX;
 use varve_broker::topics::TopicDefaults;
 use varve_net::MuxLimits;
-use varve_replica::RaftTiming;
+use varve_replica::{CompactionLimits, RaftTiming};
 use varve_storage::{SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, StorageConfig};
 use varve_tls::ServerTlsSettings;
 use varve_types::{RECORD_BYTES_MAX, RECORD_BYTES_SETTING_MAX};
@@ -24,6 +24,8 @@ use crate::{
 
 /// The default port.
 const RPC_PORT: u16 = 8400;
+
+const MIB: u64 = 1024 * 1024;
 
 /// The settings of a node.
 #[derive(Clone, Debug)]
@@ -68,8 +70,12 @@ pub struct NodeConfig {
     pub segment_bytes: u64,
     /// Default size of the largest record, in bytes of key, value and headers.
     pub record_bytes_max: usize,
-    /// How often retention is applied.
+    /// How often retention is applied. Compaction is checked at least as often.
     pub retention_interval: Duration,
+    /// Memory for the keys of the partition that is being compacted, in bytes.
+    pub compaction_memory_bytes: u64,
+    /// Limit for building, fetching and verifying archive files, in bytes per second.
+    pub compaction_rate_bytes: u64,
     /// How long a consumer group without members keeps its offsets.
     pub group_retention: Duration,
     /// Bytes of all produce requests that are arriving or not yet answered.
@@ -185,6 +191,8 @@ impl NodeConfig {
             segment_bytes: varve_storage::PartitionConfig::default().segment_bytes,
             record_bytes_max: RECORD_BYTES_MAX,
             retention_interval: RETENTION_INTERVAL,
+            compaction_memory_bytes: varve_replica::CompactionLimits::default().memory_bytes as u64,
+            compaction_rate_bytes: varve_replica::ARCHIVE_RATE_DEFAULT,
             group_retention: GROUP_RETENTION,
             produce_bytes_in_flight_max: PRODUCE_BYTES_IN_FLIGHT_MAX,
             drain_timeout: DRAIN_TIMEOUT,
@@ -217,6 +225,12 @@ impl NodeConfig {
         }
     }
 
+    /// The limits of compaction.
+    pub(crate) fn compaction_limits(&self) -> CompactionLimits {
+        let memory_bytes = usize::try_from(self.compaction_memory_bytes).unwrap_or(usize::MAX);
+        CompactionLimits { memory_bytes, ..CompactionLimits::default() }
+    }
+
     /// Checks the settings.
     ///
     /// # Errors
@@ -238,6 +252,8 @@ impl NodeConfig {
             1,
             replicas_max,
         )?;
+        check_range("compaction-memory", self.compaction_memory_bytes, MIB, 4096 * MIB)?;
+        check_range("compaction-rate", self.compaction_rate_bytes, MIB, 65_536 * MIB)?;
         let record_max = RECORD_BYTES_SETTING_MAX as u64;
         check_range("record-bytes-max", self.record_bytes_max as u64, 1, record_max)?;
         check_range("segment-bytes", self.segment_bytes, SEGMENT_BYTES_MIN, SEGMENT_BYTES_MAX)

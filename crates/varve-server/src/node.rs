@@ -184,6 +184,7 @@ impl Node {
             topic_defaults: config.topic_defaults(),
             timing: config.timing,
             retention_interval: config.retention_interval,
+            compaction_limits: config.compaction_limits(),
             group_retention: config.group_retention,
             produce_bytes_in_flight_max: config.produce_bytes_in_flight_max,
         };
@@ -643,6 +644,7 @@ fn connect_peers(
     };
     let wire = Arc::new(WireNetwork::new(peer_client.clone(), &env.telemetry));
     let peers = Peers::new(identity.node_id, wire, Arc::clone(&env.clock));
+    peers.set_archive_rate(config.compaction_rate_bytes);
     let service = PeerService::new(peers.clone());
     front.peers.open(PeerServer { identity: this, service: service.clone(), registry });
     Ok(PeerConnections { peers, peer_client, service })

@@ -73,7 +73,7 @@ fn bulk(dir: &Path) {
         ours.push(begun.elapsed());
         let last = log.durable_index().expect("entries");
         log.set_committed(last);
-        log.set_log_start(log.next_offset());
+        log.set_tail_start(log.next_offset());
         log.purge(last);
     }
     let rate = |time: Duration| (APPENDS * MIB) as f64 / MIB as f64 / time.as_secs_f64();

@@ -3,6 +3,7 @@
 //! A truncation is recorded by a new segment: entries of an older segment end where a segment with a higher sequence
 //! number begins.
 
+use crate::archive_file::ARCHIVE_DIR;
 use crate::atomic_file::TEMPORARY_SUFFIX;
 use crate::segment::{Segment, SegmentName, Slot};
 use crate::segment_header::{SEGMENT_HEADER_BYTES, SegmentHeader, SegmentHeaderFault};
@@ -23,6 +24,8 @@ pub(crate) const SNAPSHOT_FILE: &str = "snapshot";
 pub(crate) struct DirectoryFiles {
     pub(crate) segments: Vec<FoundSegment>,
     pub(crate) indexes: Vec<SegmentName>,
+    /// Whether the directory of an archive exists.
+    pub(crate) has_archive: bool,
     /// Files that were not completely written.
     pub(crate) temporaries: Vec<PathBuf>,
     /// Files with unknown names.
@@ -138,6 +141,8 @@ pub(crate) fn read_directory(
             found.segments.push(FoundSegment { segment, len_bytes: entry.len_bytes });
         } else if let Some(name) = SegmentName::parse_index(&entry.name) {
             found.indexes.push(name);
+        } else if entry.name == ARCHIVE_DIR {
+            found.has_archive = true;
         } else if entry.name.ends_with(TEMPORARY_SUFFIX) {
             // An unfinished file contains nothing that was acknowledged.
             found.temporaries.push(path);

@@ -1,9 +1,11 @@
 //! [`EndState`]: the state at the end of a log, and its encoding in checkpoints.
 
+use crate::frame::FRAME_BODY_BYTES_MAX;
 use crate::producers::{Producer, ProducerBatch};
-use crate::{Entry, EntryKind, LogId, ProducerTable};
+use crate::{BODY_BYTES_MAX, Entry, EntryKind, LogId, ProducerTable, Transactions};
 use bytes::{Buf, BufMut, Bytes};
 use std::sync::Arc;
+use varve_archive::{FILES_MAX, FileEntry, Manifest};
 use varve_types::{
     Batch, Index, Offset, PRODUCER_BATCHES_MAX, ProducerEpoch, ProducerId, Sequence, Term, Timestamp,
 };
@@ -11,6 +13,17 @@ use varve_types::{
 /// Interval between two searches for silent producers, in milliseconds: one hour. A search at each entry would take too
 /// long, because it visits all silent producers with a name. These are never removed, and there can be thousands.
 const EXPIRY_INTERVAL_MS: i64 = 60 * 60 * 1000;
+
+/// Maximum for [`PartitionConfig::producers_max`](crate::PartitionConfig), because a checkpoint must fit into one frame.
+pub(crate) const PRODUCERS_MAX: usize = 65_536;
+
+// The largest checkpoint fits into a frame, with 1 KiB for its fixed fields.
+const _: () = {
+    let producer_bytes = PRODUCER_BYTES + PRODUCER_BATCHES_MAX * PRODUCER_BATCH_BYTES;
+    let tables_bytes = PRODUCERS_MAX * (producer_bytes + 2 * Transactions::MARK_BYTES);
+    let manifest_bytes = FILES_MAX * FileEntry::ENCODED_BYTES;
+    assert!(1024 + BODY_BYTES_MAX + tables_bytes + manifest_bytes <= FRAME_BODY_BYTES_MAX);
+};
 
 /// The newest membership of a Raft group.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,6 +50,11 @@ pub struct EndState {
     pub membership: Option<StoredMembership>,
     /// The newest batches of each idempotent producer. Shared: while a clone exists, the next append copies the table.
     pub producers: Arc<ProducerTable>,
+    /// The files of the archive, according to the [`Archive`](crate::EntryKind::Archive) and trim entries. Shared like
+    /// the producers.
+    pub manifest: Arc<Manifest>,
+    /// The open and the recently ended transactions.
+    pub transactions: Transactions,
 }
 
 impl EndState {
@@ -44,6 +62,14 @@ impl EndState {
     #[must_use]
     pub fn next_index(&self) -> Index {
         self.last.map_or(Index::new(0), |last| last.index.next())
+    }
+
+    /// The offset before which all transactions have ended: the first record of the oldest open one, but at least the
+    /// log start offset. Without open transactions, the next offset.
+    #[must_use]
+    pub fn last_stable_offset(&self) -> Offset {
+        let oldest_open = self.transactions.open.values().map(|mark| mark.offset).min();
+        oldest_open.map_or(self.next_offset, |offset| offset.max(self.log_start_offset))
     }
 
     /// Encodes the state as in a checkpoint.
@@ -79,13 +105,16 @@ impl EndState {
                 out.put_u64_le(batch.index.get());
             }
         }
+        self.transactions.encode(out);
+        self.manifest.encode(out);
     }
 
     /// The length of the encoded state in bytes.
     pub(crate) fn encoded_len(&self) -> usize {
         let membership = self.membership.as_ref().map_or(0, |m| m.body.len());
         let batches: usize = self.producers.iter().map(|(_, p)| p.batches().len()).sum();
-        FIXED_BYTES + membership + self.producers.len() * PRODUCER_BYTES + batches * PRODUCER_BATCH_BYTES
+        let producers = self.producers.len() * PRODUCER_BYTES + batches * PRODUCER_BATCH_BYTES;
+        FIXED_BYTES + membership + producers + self.transactions.encoded_len() + self.manifest.encoded_len()
     }
 
     /// Decodes a state from all of `bytes`, which a peer may have sent; `None` if they are malformed.
@@ -120,13 +149,26 @@ impl EndState {
                 return None;
             }
         }
-        let producers = Arc::new(producers);
-        let state = EndState { next_offset, log_start_offset, last, last_append_time, membership, producers };
+        let transactions = Transactions::decode(fields)?;
+        let manifest = Manifest::decode(fields).filter(|manifest| manifest.end() <= next_offset)?;
+        let state = EndState {
+            next_offset,
+            log_start_offset,
+            last,
+            last_append_time,
+            membership,
+            producers: Arc::new(producers),
+            manifest: Arc::new(manifest),
+            transactions,
+        };
         fields.is_empty().then_some(state)
     }
 
     /// Applies the next entry, with its parsed `batch` if it has one. Depends on the entry alone, so that all replicas
     /// reach the same state. `producers_max` is the log's [`PartitionConfig::producers_max`](crate::PartitionConfig).
+    ///
+    /// A change of the manifest has no effect unless it was made for this version of the manifest and for the newest
+    /// membership, and ends at or before the next offset.
     pub fn apply(&mut self, entry: &Entry, batch: Option<&Batch>, producers_max: usize) {
         match entry.kind {
             EntryKind::Blank | EntryKind::Command => {}
@@ -140,7 +182,9 @@ impl EndState {
                 // A trim beyond the end deletes all records. It never skips offsets.
                 let start = entry.trim_offset().unwrap_or_default().min(self.next_offset);
                 self.log_start_offset = self.log_start_offset.max(start);
+                self.trim_manifest();
             }
+            EntryKind::Archive => self.apply_manifest_change(entry),
         }
         self.next_offset = entry.next_offset();
         self.last = Some(entry.log_id);
@@ -149,6 +193,26 @@ impl EndState {
             Arc::make_mut(&mut self.producers).remove_silent(entry.append_time);
         }
         self.last_append_time = self.last_append_time.max(entry.append_time);
+    }
+
+    fn apply_manifest_change(&mut self, entry: &Entry) {
+        let Some(change) = entry.manifest_change() else { return };
+        // The replicas that have the file were counted under this membership. Under another, they may be no majority.
+        let membership = self.membership.as_ref().map(|membership| membership.log_id.index);
+        if membership == Some(change.membership)
+            && change.end <= self.next_offset
+            && Arc::make_mut(&mut self.manifest).apply(&change)
+        {
+            // A trim may have passed the new file while it was built.
+            self.trim_manifest();
+        }
+    }
+
+    /// Drops the files without records from the log start offset on. Copies a shared manifest only if there are any.
+    fn trim_manifest(&mut self) {
+        if self.manifest.files().first().is_some_and(|first| first.end <= self.log_start_offset) {
+            Arc::make_mut(&mut self.manifest).trim(self.log_start_offset);
+        }
     }
 
     fn apply_producer(&mut self, entry: &Entry, batch: Option<&Batch>, producers_max: usize) {
@@ -216,6 +280,9 @@ fn len_u32(len: usize) -> u32 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::TransactionMark;
+    use std::collections::BTreeMap;
+    use varve_archive::{FileName, ManifestChange};
 
     fn state() -> EndState {
         let mut producers = ProducerTable::default();
@@ -229,6 +296,8 @@ mod tests {
             };
             producers.record(ProducerId::new(i64::from(n % 2)), ProducerEpoch::new(0), batch, 10);
         }
+        let mut manifest = Manifest::default();
+        assert!(manifest.apply(&change(0, 0, 4)));
         EndState {
             next_offset: Offset::new(9),
             log_start_offset: Offset::new(2),
@@ -239,7 +308,84 @@ mod tests {
                 body: Bytes::from_static(b"voters: 1, 2, 3"),
             }),
             producers: Arc::new(producers),
+            manifest: Arc::new(manifest),
+            transactions: Transactions { open: marks(&[5, 7]), ended: marks(&[4]) },
         }
+    }
+
+    fn marks(offsets: &[u32]) -> BTreeMap<ProducerId, TransactionMark> {
+        let mark = |number: u32| TransactionMark {
+            number,
+            offset: Offset::new(number.into()),
+            append_time: Timestamp::new(3),
+        };
+        offsets.iter().map(|offset| (ProducerId::new((*offset).into()), mark(*offset))).collect()
+    }
+
+    /// A change under the membership of [`state`] that adds a file.
+    fn change(version: u64, start: u64, end: u64) -> ManifestChange {
+        let start = Offset::new(start);
+        let end = Offset::new(end);
+        let file = FileEntry {
+            name: FileName([7; 32]),
+            size_bytes: 1000,
+            start,
+            end,
+            version,
+            record_count: 1,
+            first_append_time: Timestamp::new(1),
+            last_append_time: Timestamp::new(2),
+            max_create_time: Timestamp::new(3),
+            oldest_deletion: None,
+        };
+        ManifestChange { version, membership: Index::new(0), start, end, clean_end: end, file: Some(file) }
+    }
+
+    fn apply(state: &mut EndState, entry: Entry) {
+        state.apply(&Entry { base_offset: state.next_offset, ..entry }, None, 10);
+    }
+
+    fn apply_change(state: &mut EndState, change: &ManifestChange) {
+        apply(state, Entry::archive(LogId::default(), Timestamp::default(), change));
+    }
+
+    fn apply_trim(state: &mut EndState, offset: u64) {
+        apply(state, Entry::trim(LogId::default(), Timestamp::default(), Offset::new(offset)));
+    }
+
+    #[test]
+    fn a_change_of_the_manifest_needs_its_version_its_membership_and_its_records() {
+        let mut state = state();
+        let valid = change(1, 4, 9);
+        let other_membership = ManifestChange { membership: Index::new(1), ..valid.clone() };
+        for void in [change(0, 4, 9), change(2, 4, 9), change(1, 4, 10), other_membership] {
+            apply_change(&mut state, &void);
+            assert_eq!(state.manifest.version(), 1, "{void:?}");
+        }
+        apply_change(&mut state, &valid);
+        assert_eq!((state.manifest.version(), state.manifest.end()), (2, Offset::new(9)));
+    }
+
+    #[test]
+    fn files_before_the_log_start_leave_the_manifest() {
+        let mut state = state();
+        let before = Arc::clone(&state.manifest);
+        apply_trim(&mut state, 3);
+        assert!(Arc::ptr_eq(&state.manifest, &before), "the manifest was copied");
+        apply_trim(&mut state, 6);
+        assert!(state.manifest.files().is_empty());
+        apply_change(&mut state, &change(1, 4, 6));
+        assert_eq!((state.manifest.version(), state.manifest.files().len()), (2, 0));
+    }
+
+    #[test]
+    fn the_oldest_open_transaction_holds_back_the_last_stable_offset() {
+        let mut state = state();
+        assert_eq!(state.last_stable_offset(), Offset::new(5));
+        apply_trim(&mut state, 6);
+        assert_eq!(state.last_stable_offset(), Offset::new(6));
+        state.transactions.open.clear();
+        assert_eq!(state.last_stable_offset(), Offset::new(9));
     }
 
     #[test]

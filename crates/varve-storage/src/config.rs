@@ -21,14 +21,14 @@ pub struct StorageConfig {
     pub writers: usize,
     /// Bytes of deleted segments that are kept for reuse. Overwriting allocated blocks halves the cost of a sync.
     pub pool_bytes_max: u64,
-    /// Maximum number of files that are kept open for reads.
+    /// Maximum number of segments that are kept open for reads. Half as many archive files are kept open too.
     pub read_files_max: usize,
     /// Maximum number of files that all writers together keep open, at least two for each writer. Further partitions
     /// are written too, but their files are opened for each write.
     pub write_files_max: usize,
     /// The disk counts as full when no more than this many bytes are free, or 5 % of the disk if that is less. Batches
-    /// that a leader has accepted may use half of this reserve, and commands and new partitions three quarters. The
-    /// rest is for votes, trims and the controller. If a write finds no space, the storage stops
+    /// that a leader has accepted and archive files may use half of this reserve, and commands and new partitions three
+    /// quarters. The rest is for votes, trims and the controller. If a write of a log finds no space, the storage stops
     /// ([`StopReason`](crate::StopReason)).
     pub reserve_bytes: u64,
 }

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use std::fmt;
+use varve_archive::ManifestChange;
 use varve_types::{Batch, BatchError, Index, Offset, Term, Timestamp};
 
 /// The type of an entry. The discriminant is stored in the frame.
@@ -18,6 +19,8 @@ pub enum EntryKind {
     Command = 4,
     /// A new log start offset.
     Trim = 5,
+    /// A change of the manifest of the partition's archive.
+    Archive = 6,
 }
 
 /// An entry of a log. Cheap to clone, since clones share the body.
@@ -34,7 +37,7 @@ pub struct Entry {
     pub base_offset: Offset,
     /// Number of records; 0 unless the entry is a batch.
     pub record_count: u32,
-    /// The batch, the offset of a trim, or opaque data of the log's owner.
+    /// The batch, the offset of a trim, a change of the manifest, or opaque data of the log's owner.
     pub body: Bytes,
 }
 
@@ -77,6 +80,12 @@ impl Entry {
         Self::opaque(log_id, EntryKind::Trim, append_time, body)
     }
 
+    /// Changes the manifest of the archive, under the conditions of [`EndState::apply`](crate::EndState::apply).
+    #[must_use]
+    pub fn archive(log_id: LogId, append_time: Timestamp, change: &ManifestChange) -> Self {
+        Self::opaque(log_id, EntryKind::Archive, append_time, change.encode())
+    }
+
     /// The offset after the entry's last record.
     ///
     /// # Panics
@@ -95,6 +104,15 @@ impl Entry {
         }
         let bytes = self.body.as_ref().try_into().ok()?;
         Some(Offset::new(u64::from_le_bytes(bytes))).filter(|offset| *offset <= Offset::MAX)
+    }
+
+    /// The change of an [`EntryKind::Archive`] entry; `None` for other kinds and for a malformed change.
+    #[must_use]
+    pub fn manifest_change(&self) -> Option<ManifestChange> {
+        if self.kind != EntryKind::Archive {
+            return None;
+        }
+        ManifestChange::decode(self.body.clone())
     }
 
     /// The record batch of a [`EntryKind::Batch`] entry. The batch's checksum is not verified, since the frame's

@@ -239,11 +239,11 @@ fn truncation(last_kept: Option<Index>) -> String {
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReadError {
-    /// The records at this offset were deleted.
-    #[error("offset is trimmed: the log starts at offset {log_start}")]
+    /// The records at this offset are before the start of the tail: they were deleted, or are in the archive.
+    #[error("offset is not in the tail, which starts at offset {tail_start}")]
     Trimmed {
-        /// The first offset that is kept.
-        log_start: Offset,
+        /// The first offset that can be read from this log.
+        tail_start: Offset,
     },
     /// The entry was deleted.
     #[error("entry is purged: the log starts at entry {first_index}")]
@@ -268,6 +268,37 @@ impl From<Damage> for ReadError {
     }
 }
 
+/// An operation on the archive of a partition failed. The log is not affected.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum ArchiveError {
+    /// This replica does not have the file.
+    #[error("this replica lacks the archive file from offset {start} up to {end}")]
+    Missing {
+        /// The first offset of the file's range.
+        start: Offset,
+        /// The offset after that range.
+        end: Offset,
+    },
+    /// The file does not match its checksums, or the disk cannot read it.
+    #[error("an archive file is damaged: {0}")]
+    Damaged(Damage),
+    /// The disk has no space for the file. Retry after space was freed.
+    #[error("the disk is too full for an archive file: free some space")]
+    DiskFull,
+    /// A file operation failed.
+    #[error(transparent)]
+    File(FileError),
+    /// The log was closed.
+    #[error("the log was closed")]
+    Closed,
+}
+
+impl From<FileError> for ArchiveError {
+    fn from(error: FileError) -> Self {
+        if error.is_no_space() { Self::DiskFull } else { Self::File(error) }
+    }
+}
+
 /// Damaged data: bytes on disk that were durable and no longer match their checksum.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Damage {
@@ -277,16 +308,25 @@ pub struct Damage {
     pub position: u64,
     /// The first entry that cannot be read.
     pub first_index: Index,
-    /// The last entry that cannot be read; `None` if it is unknown.
+    /// The last entry that cannot be read; `None` if it is unknown. Less than `first_index` if the file has no entries,
+    /// like an archive file.
     pub last_index: Option<Index>,
     /// The kind of damage.
     pub reason: &'static str,
+}
+
+impl Damage {
+    /// Damage of a file that contains no entries of the log.
+    pub(crate) fn without_entries(file: PathBuf, position: u64, reason: &'static str) -> Self {
+        Self { file, position, first_index: Index::new(1), last_index: Some(Index::new(0)), reason }
+    }
 }
 
 impl fmt::Display for Damage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} at position {}: {}", self.file.display(), self.position, self.reason)?;
         match self.last_index {
+            Some(last) if last < self.first_index => Ok(()),
             Some(last) if last != self.first_index => write!(f, " (entries {} to {last})", self.first_index),
             Some(_) => write!(f, " (entry {})", self.first_index),
             None => write!(f, " (entries from {})", self.first_index),

@@ -12,8 +12,8 @@ use varve_types::{Index, Offset, Term, Timestamp};
 pub(crate) const FRAME_HEADER_BYTES: usize = 64;
 /// Frames begin at multiples of this many bytes.
 pub(crate) const FRAME_ALIGN: u64 = 8;
-/// Maximum bytes of a frame's body: an entry ([`BODY_BYTES_MAX`](crate::BODY_BYTES_MAX)), or a checkpoint with a full
-/// table of producers and a membership.
+/// Maximum bytes of a frame's body: an entry ([`BODY_BYTES_MAX`](crate::BODY_BYTES_MAX)), or a checkpoint with a
+/// membership, a full manifest, and full tables of producers and transactions.
 pub(crate) const FRAME_BODY_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// The first bytes of every frame: "VRVF".
 pub(crate) const FRAME_MAGIC: u32 = u32::from_le_bytes(*b"VRVF");
@@ -38,9 +38,9 @@ impl FrameKind {
     fn code(self) -> u8 {
         match self {
             Self::Entry(kind) => kind as u8,
-            Self::Checkpoint => 6,
-            Self::Marker => 7,
-            Self::Votes => 8,
+            Self::Checkpoint => 7,
+            Self::Marker => 8,
+            Self::Votes => 9,
         }
     }
 
@@ -51,9 +51,10 @@ impl FrameKind {
             3 => Self::Entry(EntryKind::Membership),
             4 => Self::Entry(EntryKind::Command),
             5 => Self::Entry(EntryKind::Trim),
-            6 => Self::Checkpoint,
-            7 => Self::Marker,
-            8 => Self::Votes,
+            6 => Self::Entry(EntryKind::Archive),
+            7 => Self::Checkpoint,
+            8 => Self::Marker,
+            9 => Self::Votes,
             _ => return None,
         })
     }

@@ -1,18 +1,18 @@
 //! Functions for the fuzz targets: the decoders of all data on disk. They also get input with corrected checksums,
 //! which a fuzzer cannot guess.
 
-use crate::EndState;
 use crate::frame::{FRAME_ALIGN, FRAME_HEADER_BYTES, FRAME_MAGIC, FrameHeader, Salt, frame_len};
 use crate::scan::{Expected, scan};
 use crate::segment_file::ShutdownCheckpoint;
 use crate::segment_header::{SEGMENT_HEADER_BYTES, SegmentHeader};
 use crate::sparse_index::SparseIndex;
 use crate::window::Window;
+use crate::{EndState, Entry, EntryKind, LogId};
 use bytes::Bytes;
 use std::io::IoSlice;
 use std::path::Path;
 use varve_env::disk::{Disk, DiskFile, FaultyDisk, OpenMode};
-use varve_types::{Index, Offset, Term};
+use varve_types::{Index, Offset, Term, Timestamp};
 
 const SALT: u64 = 7;
 
@@ -25,7 +25,8 @@ pub fn frames(data: &[u8]) {
     scan_frames(&with_checksums(data));
 }
 
-/// Decodes `data` as a checkpoint, an index, the checkpoint of a clean shutdown, and a segment header.
+/// Decodes `data` as a checkpoint, a change of the manifest, an index, the checkpoint of a clean shutdown, and a
+/// segment header.
 ///
 /// # Panics
 /// If a decoder accepts bytes that encode differently.
@@ -34,6 +35,13 @@ pub fn checkpoints(data: &[u8]) {
     if let Some(state) = EndState::decode(bytes.clone()) {
         assert_eq!(EndState::decode(state.encode()), Some(state));
     }
+    // A checkpoint must be readable after any change that an entry can make.
+    let mut state = EndState::default();
+    let first = Entry::membership(LogId::default(), Timestamp::default(), Bytes::new());
+    let first = Entry { base_offset: Offset::MAX, ..first };
+    state.apply(&first, None, 0);
+    state.apply(&Entry { kind: EntryKind::Archive, body: bytes.clone(), ..first }, None, 0);
+    assert_eq!(EndState::decode(state.encode()), Some(state));
     if let Some(index) = SparseIndex::decode(&mut bytes.clone()) {
         let mut out = Vec::new();
         index.encode(&mut out);
@@ -97,7 +105,7 @@ fn with_checksums(data: &[u8]) -> Vec<u8> {
 
 /// Limits a header's fields to small values, so that frames sometimes follow each other.
 fn limit_fields(header: &mut [u8]) {
-    header[16] %= 9;
+    header[16] %= 10;
     header[17..20].fill(0);
     header[20] %= 3;
     header[21..24].fill(0);

@@ -10,7 +10,9 @@ use crate::tail_cache::CacheBudget;
 use crate::{BODY_BYTES_MAX, FileError, StopReason, StorageConfig};
 use std::fmt;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use varve_archive::{FILE_BYTES_MAX, FileReader};
 use varve_env::Entropy;
 use varve_env::disk::{Disk, DiskFile, SalvageDisk};
 use varve_env::telemetry::{Histogram, Telemetry, catalogue};
@@ -38,6 +40,11 @@ pub(crate) struct Shared {
     pub(crate) config: StorageConfig,
     pub(crate) files: Lru<SegmentKey, Arc<dyn DiskFile>>,
     pub(crate) indexes: Lru<SegmentKey, Arc<SparseIndex>>,
+    /// Open archive files, by partition and serial number.
+    pub(crate) archive_readers: Lru<(PartitionId, u64), Arc<FileReader>>,
+    /// Whether a log with an archive has been open.
+    pub(crate) has_archives: AtomicBool,
+    next_serial: AtomicU64,
     pub(crate) pool: Pool,
     pub(crate) budget: Arc<CacheBudget>,
     pub(crate) space: FreeSpace,
@@ -66,6 +73,9 @@ impl Shared {
         Self {
             files: Lru::new(config.read_files_max),
             indexes: Lru::new(CACHED_INDEXES_MAX),
+            archive_readers: Lru::new(config.read_files_max / 2),
+            has_archives: AtomicBool::new(false),
+            next_serial: AtomicU64::new(0),
             budget: Arc::new(CacheBudget::new(TAIL_CACHE_BYTES_TOTAL)),
             space: FreeSpace::new(config.reserve_bytes),
             stop: Mutex::default(),
@@ -85,10 +95,16 @@ impl Shared {
         SalvageDisk::with_limit(Arc::clone(&self.disk), UNREADABLE_BLOCKS_MAX)
     }
 
+    /// A number that no other archive file has had since the storage was opened.
+    pub(crate) fn next_serial(&self) -> u64 {
+        self.next_serial.fetch_add(1, Ordering::Relaxed)
+    }
+
     /// Closes the cached files and drops the cached indexes of a partition.
     pub(crate) fn evict(&self, partition: PartitionId) {
         self.files.retain(|key| key.0 != partition);
         self.indexes.retain(|key| key.0 != partition);
+        self.archive_readers.retain(|key| key.0 != partition);
     }
 
     /// Records that a log or the votes have stopped after a failed write or sync, and calls the hooks. No partition can
@@ -147,9 +163,10 @@ impl Shared {
         }
     }
 
-    /// Files are only kept for reuse while the largest entry fits beside them.
+    /// Files are only kept for reuse while the largest entry fits beside them, and an archive file if one may be needed.
     fn has_space_for_pool(&self) -> bool {
-        self.space.fits(BODY_BYTES_MAX as u64, Headroom::Whole)
+        let archive_bytes = if self.has_archives.load(Ordering::Relaxed) { FILE_BYTES_MAX } else { 0 };
+        self.space.fits(BODY_BYTES_MAX as u64 + archive_bytes, Headroom::Whole)
     }
 }
 

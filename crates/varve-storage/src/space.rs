@@ -14,7 +14,8 @@ const RESERVE_DISK_PARTS: u64 = 20;
 pub(crate) enum Headroom {
     /// For new records, and for optimizations: zeros that are written ahead, and pooled files.
     Whole,
-    /// For records that a leader has accepted, so that leaders reject records before their followers do.
+    /// For records that a leader has accepted, so that leaders reject records before their followers do, and for
+    /// archive files.
     Half,
     /// For commands, so that consumers can commit their offsets while records are rejected, and for new partitions.
     Quarter,
@@ -73,7 +74,7 @@ impl FreeSpace {
     }
 
     /// Whether no more than the reserve is free.
-    pub(crate) fn is_full(&self) -> bool {
+    fn is_full(&self) -> bool {
         !self.fits(1, Headroom::Whole)
     }
 

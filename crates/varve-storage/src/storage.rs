@@ -3,6 +3,7 @@
 use crate::atomic_file::{
     AtomicFileKind, TEMPORARY_SUFFIX, read_atomic, sync_parent, with_suffix, write_atomic,
 };
+use crate::checkpoint::PRODUCERS_MAX;
 use crate::log::{LogInner, Op, create_first_segment, recover};
 use crate::open_logs::{OpenLogs, Reservation};
 use crate::pool::Pool;
@@ -37,8 +38,6 @@ pub(crate) const PARTITIONS_DIR: &str = "partitions";
 /// Name suffixes of a partition's directory while it is created or removed.
 const NEW_SUFFIX: &str = ".new";
 const REMOVED_SUFFIX: &str = ".removed";
-/// Maximum for [`PartitionConfig::producers_max`], because a checkpoint must fit into one frame.
-const PRODUCERS_MAX: usize = 65_536;
 /// Number of quarantined directories that are kept for each partition. They are only needed to investigate the damage,
 /// since the partition has other replicas.
 pub const QUARANTINED_MAX: usize = 3;
@@ -528,8 +527,8 @@ impl Storage {
             return Err(OpenError::NoSuchPartition { id });
         }
         let queue = Arc::clone(&self.0.queues[(id.get() % self.0.queues.len() as u64) as usize]);
-        let (state, writer) = recover(shared, &dir, id, &config).map_err(|error| self.stop_if_full(error))?;
-        let log = LogInner::new(id, dir, &config, Arc::clone(shared), queue, state, writer);
+        let recovered = recover(shared, &dir, id, &config).map_err(|error| self.stop_if_full(error))?;
+        let log = LogInner::new(id, dir, &config, Arc::clone(shared), queue, recovered);
         if !reserved.publish(&log) {
             return Err(OpenError::Stopped(StopReason::Closed));
         }

@@ -1,5 +1,7 @@
 //! Verifies all checksums of a data directory that is not in use.
 
+use crate::archive_file::{ARCHIVE_DIR, ArchiveName, WRONG_HASH, WRONG_SIZE};
+use crate::archive_scan::{ArchivePart, ArchiveScan, SCAN_BYTES};
 use crate::atomic_file::{AtomicFileError, AtomicFileKind, read_atomic};
 use crate::chain::{Chain, FoundSegment, SNAPSHOT_FILE, TAIL_FILE, read_directory};
 use crate::error::UNREADABLE;
@@ -14,10 +16,11 @@ use crate::storage::{CLOCK_FILE, NODE_FILE, PARTITIONS_DIR, VOTES_FILE, lock_sha
 use crate::window::Window;
 use crate::{Damage, Entry, EntryKind, FileError, OpenError, votes};
 use bytes::{Buf, Bytes};
-use std::io::ErrorKind;
-use std::ops::ControlFlow;
+use std::io::{self, ErrorKind};
+use std::ops::{ControlFlow, Range};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use varve_archive::{FileEntry, FileHasher, FileName};
 use varve_env::disk::{Disk, OpenMode, SalvageDisk};
 use varve_types::{Batch, Index, Offset, PartitionId};
 
@@ -52,11 +55,13 @@ pub struct Summary {
     pub partitions: u64,
     /// Segments.
     pub segments: u64,
+    /// Archive files that a manifest lists, and that exist.
+    pub archive_files: u64,
     /// Valid entries.
     pub entries: u64,
-    /// Records in valid batches.
+    /// Records in valid batches. Those in both a segment and an archive file count twice.
     pub records: u64,
-    /// Bytes of segments that were read.
+    /// Bytes of segments and archive files that were read.
     pub bytes: u64,
     /// Number of findings with [`Severity::Damage`].
     pub damaged: u64,
@@ -91,7 +96,8 @@ pub fn verify(
         let path = partitions.join(&entry.name);
         match parse_partition(&entry.name) {
             Some(id) => {
-                if let Err(error) = verifier.verify_partition(&path, id) {
+                let verified = verifier.verify_partition(&path, id);
+                if let Err(error) = verified.and_then(|()| verifier.verify_archive(&path, id)) {
                     verifier.add_failure(Severity::Damage, &path, error)?;
                 }
             }
@@ -110,8 +116,8 @@ pub fn verify(
     Ok(verifier.summary)
 }
 
-/// Verifies the partition `id` in `dir` like [`verify`], and passes its valid entries to `visit_entry`, in order. Ends
-/// after the segment in which `visit_entry` returns `Break`.
+/// Verifies the partition `id` in `dir` like [`verify`], without its archive, and passes its valid entries to
+/// `visit_entry`, in order. Ends after the segment in which `visit_entry` returns `Break`.
 pub(crate) fn verify_partition(
     disk: &dyn Disk,
     dir: &Path,
@@ -167,6 +173,93 @@ impl Verifier<'_> {
             if self.verify_segment(slot, found, shutdown.as_ref())?.is_break() {
                 break;
             }
+        }
+        Ok(())
+    }
+
+    /// Verifies the files that the manifest at the end of the log lists.
+    fn verify_archive(&mut self, dir: &Path, id: PartitionId) -> Result<(), OpenError> {
+        let mut scan = match ArchiveScan::open(self.segment_disk, dir, id) {
+            Ok(scan) => scan,
+            // The log is unreadable, which was reported, and there is nothing else to verify.
+            Err(_) if matches!(self.disk.exists(&dir.join(ARCHIVE_DIR)), Ok(false)) => return Ok(()),
+            Err(error) => return Err(error),
+        };
+        for path in &scan.listing.temporaries {
+            self.add_note(path, "the file is incomplete; the next start removes it");
+        }
+        for path in &scan.listing.unknown {
+            self.add_note(path, "the file is unknown to this version");
+        }
+        for name in scan.listing.files.keys().filter(|name| !name.is_listed(&scan.manifest)) {
+            self.add_note(
+                &name.path(&scan.dir),
+                "the manifest does not list the file: it is new, or was replaced",
+            );
+        }
+        for (range, listed) in scan.ranges() {
+            match listed.filter(|file| scan.listing.files.contains_key(&ArchiveName::of(file))) {
+                Some(file) => self.verify_archive_file(&mut scan, &file)?,
+                None => self.verify_substitutes(&mut scan, range, listed)?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Verifies the batches of an archive file, and then its SHA-256, which covers all other bytes too.
+    fn verify_archive_file(&mut self, scan: &mut ArchiveScan<'_>, file: &FileEntry) -> Result<(), FileError> {
+        let name = ArchiveName::of(file);
+        let path = name.path(&scan.dir);
+        self.summary.archive_files += 1;
+        self.summary.bytes += file.size_bytes;
+        if scan.listing.files.get(&name) != Some(&file.size_bytes) {
+            self.add_damage(&path, 0, WRONG_SIZE.to_owned());
+            return Ok(());
+        }
+        let mut count = |part| {
+            if let ArchivePart::Batch(stored, _) = part {
+                self.summary.records += u64::from(stored.batch.record_count());
+            }
+            ControlFlow::Continue(())
+        };
+        let _reached = scan.read_file(file, file.start..file.end, &mut count)?;
+        if let Some(finding) = scan.findings.pop() {
+            self.add_damage(&path, finding.position, finding.what);
+        } else if hash_file(self.segment_disk, &path).map_err(|e| FileError::new("read", &path, e))?
+            != file.name
+        {
+            self.add_damage(&path, 0, WRONG_HASH.to_owned());
+        }
+        Ok(())
+    }
+
+    /// Reports a range whose file does not exist. This is damage unless other files or the tail have its records.
+    fn verify_substitutes(
+        &mut self,
+        scan: &mut ArchiveScan<'_>,
+        range: Range<Offset>,
+        listed: Option<FileEntry>,
+    ) -> Result<(), FileError> {
+        let path = listed.map_or_else(|| scan.dir.clone(), |file| ArchiveName::of(&file).path(&scan.dir));
+        let mut is_complete = true;
+        let mut report_missing = |part| {
+            if let ArchivePart::Missing(Range { start, end }) = part {
+                is_complete = false;
+                let last = end.prev().unwrap_or_default();
+                self.add_damage(
+                    &path,
+                    0,
+                    format!("a file is missing, with the records at offsets {start} to {last}"),
+                );
+            }
+            ControlFlow::Continue(())
+        };
+        let _reached = scan.read_range(range, None, &mut report_missing)?;
+        for Finding { severity, file, position, what } in scan.findings.drain(..) {
+            self.add_finding(severity, &file, position, what);
+        }
+        if is_complete && listed.is_some() {
+            self.add_note(&path, "the file was not fetched yet; older files or segments have its records");
         }
         Ok(())
     }
@@ -310,6 +403,20 @@ impl Verifier<'_> {
     }
 }
 
+/// The SHA-256 of a file.
+fn hash_file(disk: &dyn Disk, path: &Path) -> io::Result<FileName> {
+    let file = disk.open(path, OpenMode::Read)?;
+    let len_bytes = file.len_bytes()?;
+    let mut hasher = FileHasher::default();
+    let mut buffer = Vec::new();
+    for position in (0..len_bytes).step_by(SCAN_BYTES) {
+        buffer.resize((len_bytes - position).min(SCAN_BYTES as u64) as usize, 0);
+        file.read_exact_at(&mut buffer, position)?;
+        hasher.update(&buffer);
+    }
+    Ok(hasher.finish())
+}
+
 /// Whether a log that begins with this segment cannot be opened without its snapshot: it has deleted entries, and they
 /// had no records, so they were commands. The snapshot of a partition with records only saves time.
 fn needs_snapshot(first: Option<&Slot>) -> bool {
@@ -370,8 +477,9 @@ impl SegmentPass<'_> {
         }
         match Batch::decode(body.clone()) {
             Ok(batch)
-                if batch.base_offset() == frame.base_offset && batch.record_count() == frame.record_count => {
-            }
+                if batch.base_offset() == frame.base_offset
+                    && batch.record_count() == frame.record_count
+                    && batch.check_dense().is_ok() => {}
             Ok(_) => {
                 self.bad_batches.push((position, format!("entry {} and its batch disagree", frame.index)))
             }

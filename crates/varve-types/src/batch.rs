@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 use std::fmt;
+use std::ops::Range;
 
 use bytes::Bytes;
 
@@ -17,6 +18,10 @@ use crate::{
 ///
 /// Its header is valid (length, magic, counts, codec), and its checksum was correct when it was created. Its records
 /// are not checked before [`Batch::validate`] or [`Batch::records`]. Clones share the bytes.
+///
+/// Producers send *dense* batches, which have a record at each offset from the base offset to the last offset.
+/// Compaction removes records and keeps these two offsets ([`Batch::retain`]), so readers must expect gaps anywhere in
+/// a batch, also at its start and its end. A batch is never empty.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Batch {
     bytes: Bytes,
@@ -27,9 +32,9 @@ impl Batch {
     ///
     /// # Errors
     /// If the checksum or the header is invalid. In a valid header, the length field matches the bytes (at most
-    /// [`BATCH_BYTES_MAX`]), the magic is 2, there are 1 to [`RECORDS_MAX`] records, the last offset delta is one less,
-    /// no offset exceeds [`Offset::MAX`], the codec is known, and producer id, epoch and sequence are either all set
-    /// and not negative, or the id is -1.
+    /// [`BATCH_BYTES_MAX`]), the magic is 2, the batch spans 1 to [`RECORDS_MAX`] offsets and has 1 to as many
+    /// records, no offset exceeds [`Offset::MAX`], the codec is known, and producer id, epoch and sequence are either
+    /// all set and not negative, or the id is -1.
     pub fn decode(bytes: Bytes) -> Result<Self, BatchError> {
         let header = read_header(&bytes)?;
         // Check this before the fields, so that corruption is reported as such and not as an invalid field.
@@ -110,7 +115,7 @@ impl Batch {
     /// A valid batch:
     /// - uses no unsupported feature (transactions, control records, delete horizons, append times set by the client,
     ///   unknown attribute bits);
-    /// - is within `limits`;
+    /// - is dense, and within `limits`;
     /// - contains only well-formed records, with offset deltas 0, 1, 2..., header names in UTF-8 and timestamps that do
     ///   not overflow;
     /// - contains as many records as its header says, and no further bytes;
@@ -124,8 +129,21 @@ impl Batch {
         check_field("max timestamp", found.get(), "the greatest timestamp of its records", found == greatest)
     }
 
+    /// Checks that the batch has a record at each of its offsets, as a log requires. Reads only the header.
+    /// [`Batch::validate`] includes this check.
+    ///
+    /// # Errors
+    /// If the batch has gaps.
+    pub fn check_dense(&self) -> Result<(), BatchError> {
+        let header = self.header();
+        let delta = header.last_offset_delta;
+        let is_dense = delta == header.records_count - 1;
+        check_field("last offset delta", delta.into(), "one less than the record count", is_dense)
+    }
+
     /// Checks everything that [`Batch::validate`] does, except the max timestamp. Returns its correct value.
     pub(crate) fn check_contents(&self, limits: &Limits) -> Result<Timestamp, BatchError> {
+        self.check_dense()?;
         self.check_supported()?;
         self.check_size(limits)?;
         self.check_records(&self.decompressed(limits)?, limits)
@@ -144,7 +162,42 @@ impl Batch {
         Ok(Records::new(encoded, self.record_base(), self.record_count()))
     }
 
-    /// Sets the offset of the first record. The checksum does not cover it.
+    /// Counts the records within `offsets`, up to `records_max`. Also returns the offset at which a read continues after
+    /// them: that of the next record, or else the end of `offsets` or of the batch, whichever is first.
+    ///
+    /// Only reads the records if the batch has gaps, and not all of it counts.
+    ///
+    /// # Errors
+    /// If the records are read, and are malformed or cannot be decompressed within the default [`Limits`].
+    pub fn count_records(
+        &self,
+        offsets: Range<Offset>,
+        records_max: u64,
+    ) -> Result<(u64, Offset), BatchError> {
+        let all = self.base_offset()..Offset::new(self.last_offset().get() + 1);
+        let offsets = offsets.start.max(all.start)..offsets.end.min(all.end);
+        if self.check_dense().is_ok() {
+            let available = offsets.end.distance_from(offsets.start).unwrap_or(0);
+            let count = available.min(records_max);
+            return Ok((count, Offset::new(offsets.end.get() - (available - count))));
+        }
+        if offsets == all && u64::from(self.record_count()) <= records_max {
+            return Ok((self.record_count().into(), all.end));
+        }
+        let mut count = 0;
+        for record in &self.records(&Limits::default())? {
+            let offset = record?.offset;
+            if offsets.contains(&offset) {
+                if count == records_max {
+                    return Ok((count, offset));
+                }
+                count += 1;
+            }
+        }
+        Ok((count, offsets.end))
+    }
+
+    /// Sets the base offset. The checksum does not cover it.
     ///
     /// The bytes are copied if a clone of the batch exists, or if they are a small part of a larger buffer, such as
     /// that of a request with many batches. Afterwards, the batch keeps at most three times its size in memory.
@@ -153,7 +206,7 @@ impl Batch {
     /// If the last offset would exceed [`Offset::MAX`], which no log reaches.
     #[must_use]
     pub fn with_base_offset(self, offset: Offset) -> Self {
-        let last = offset.checked_add(u64::from(self.record_count() - 1));
+        let last = offset.checked_add(self.header().last_offset_delta as u64);
         assert!(last.is_some(), "no log holds 2^63 records");
         let mut bytes = self.bytes.try_into_mut().unwrap_or_else(|shared| shared[..].into());
         // Caches keep batches for a long time, and only count their size. `try_reclaim` succeeds if the buffer has room
@@ -165,22 +218,23 @@ impl Batch {
         Self { bytes: bytes.freeze() }
     }
 
-    /// The offset of the first record. Producers send 0, and the log assigns the offset.
+    /// The offset of the first record, even if compaction has removed it. Producers send 0, and the log assigns the
+    /// offset.
     pub fn base_offset(&self) -> Offset {
         Offset::new(self.header().base_offset as u64)
     }
 
-    /// The offset of the last record.
+    /// The offset of the last record, even if compaction has removed it. The next batch begins after it.
     pub fn last_offset(&self) -> Offset {
-        self.base_offset() + u64::from(self.record_count() - 1)
+        self.base_offset() + self.header().last_offset_delta as u64
     }
 
-    /// The number of records: 1 to [`RECORDS_MAX`].
+    /// The number of records: 1 to [`RECORDS_MAX`]. A compacted batch has fewer records than offsets.
     pub fn record_count(&self) -> u32 {
         self.header().records_count as u32
     }
 
-    /// The timestamp of the first record. The other timestamps are encoded relative to it.
+    /// The timestamp of the first record, even if compaction has removed it. All timestamps are encoded relative to it.
     pub fn base_timestamp(&self) -> Timestamp {
         Timestamp::new(self.header().base_timestamp)
     }
@@ -232,8 +286,13 @@ impl Batch {
     }
 
     fn record_base(&self) -> RecordBase {
-        let timestamp = self.header().base_timestamp;
-        RecordBase { offset: self.base_offset(), timestamp, ignores_offset_deltas: false }
+        let header = self.header();
+        RecordBase {
+            offset: self.base_offset(),
+            timestamp: header.base_timestamp,
+            missing_offsets: (header.last_offset_delta - (header.records_count - 1)) as u32,
+            ignores_offset_deltas: false,
+        }
     }
 
     fn check_supported(&self) -> Result<(), BatchError> {
@@ -277,6 +336,7 @@ impl fmt::Debug for Batch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Batch")
             .field("base_offset", &self.base_offset())
+            .field("last_offset", &self.last_offset())
             .field("record_count", &self.record_count())
             .field("size_bytes", &self.size_bytes())
             .field("compression", &self.compression())
@@ -313,7 +373,13 @@ fn check_counts(header: &RawHeader) -> Result<(), BatchError> {
     if count as u32 > RECORDS_MAX {
         return Err(over_limit("record count", count as u64, RECORDS_MAX.into()));
     }
-    check_field("last offset delta", delta.into(), "one less than the record count", delta == count - 1)?;
+    let fits = (count - 1..RECORDS_MAX as i32).contains(&delta);
+    check_field(
+        "last offset delta",
+        delta.into(),
+        "one less than the record count, or more if compacted",
+        fits,
+    )?;
     let base = header.base_offset;
     let in_range = base >= 0 && base.checked_add(delta.into()).is_some();
     check_field("base offset", base, "0 or more, with the last offset below 2^63", in_range)
@@ -352,7 +418,7 @@ fn check_field(
     if is_valid { Ok(()) } else { Err(BatchError::Field { field, found, expected }) }
 }
 
-fn over_limit(field: &'static str, found: u64, limit: u64) -> BatchError {
+pub(crate) fn over_limit(field: &'static str, found: u64, limit: u64) -> BatchError {
     BatchError::OverLimit { field, found, limit }
 }
 

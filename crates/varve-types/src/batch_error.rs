@@ -76,6 +76,12 @@ pub enum BatchError {
         /// The codec.
         compression: Compression,
     },
+    /// The codec failed while [`Batch::retain`](crate::Batch::retain) compressed the remaining records.
+    #[error("batch could not be compressed with {compression}: free memory")]
+    Compress {
+        /// The codec.
+        compression: Compression,
+    },
     /// A record is malformed.
     #[error("record {record} of the batch is malformed: {fault}")]
     Record {
@@ -108,7 +114,8 @@ pub enum RecordFault {
     /// The timestamp is missing or out of range.
     #[error("its timestamp delta is missing or out of range")]
     Timestamp,
-    /// The offset delta is not the record's position in the batch.
+    /// The offset delta is not the record's position in the batch. In a compacted batch: it does not rise, or is too
+    /// great for the last offset.
     #[error("its offset delta is not its position in the batch")]
     OffsetDelta,
     /// The key's length is malformed or exceeds the record.

@@ -10,7 +10,7 @@ use zstd::zstd_safe::{DCtx, DParameter, InBuffer, OutBuffer, get_frame_content_s
 use crate::{BatchError, Compression, lz4, xerial};
 
 /// The base-2 logarithm of the greatest zstd window: 64 MiB. Compression levels up to 21 need no more.
-const ZSTD_WINDOW_LOG_MAX: u32 = 26;
+pub(crate) const ZSTD_WINDOW_LOG_MAX: u32 = 26;
 
 /// The error of the decoder for a greater window.
 const ZSTD_WINDOW_TOO_LARGE: usize =

@@ -125,8 +125,8 @@ impl Index {
 }
 
 id_type! {
-    /// The position of a record in a partition. Offsets start at 0 and have no gaps. The record at an offset never
-    /// changes.
+    /// The position of a record in a partition. Records get consecutive offsets from 0 on. Compaction removes records,
+    /// and leaves gaps. An offset is never given to another record.
     ///
     /// Batches encode offsets as signed 64-bit integers, so the maximum is [`Offset::MAX`].
     Offset(u64)
@@ -154,7 +154,7 @@ impl Offset {
         self.get().checked_sub(1).map(Self::new)
     }
 
-    /// The number of records from `earlier` (inclusive) to this offset (exclusive), or `None` if `earlier` is later.
+    /// The number of offsets from `earlier` (inclusive) to this offset (exclusive), or `None` if `earlier` is later.
     pub fn distance_from(self, earlier: Self) -> Option<u64> {
         self.get().checked_sub(earlier.get())
     }

@@ -7,8 +7,8 @@
 //! function of its arguments.
 //!
 //! Where to start: [`BatchBuilder`] encodes a [`Batch`]; [`Batch::decode`] decodes one; [`Batch::validate`] checks all
-//! records of a batch that a client sent; [`Batch::records`] reads them. [`ApiError`] is the error that every protocol
-//! reports.
+//! records of a batch that a client sent; [`Batch::records`] reads them; [`Batch::retain`] removes some. [`ApiError`]
+//! is the error that every protocol reports.
 //!
 //! ```
 //! use bytes::Bytes;
@@ -47,6 +47,7 @@ mod record_ref;
 mod records;
 mod repair;
 mod replicas;
+mod retain;
 mod shared_map;
 mod topic;
 mod varint;

@@ -87,27 +87,42 @@ impl<'a> Iterator for HeaderIter<'a> {
 pub(crate) struct RecordBase {
     pub(crate) offset: Offset,
     pub(crate) timestamp: i64,
+    /// The number of the batch's offsets that have no record. 0 unless it is compacted.
+    pub(crate) missing_offsets: u32,
     /// Whether to ignore the encoded offset deltas, and number the records by their order.
     pub(crate) ignores_offset_deltas: bool,
 }
 
 impl RecordBase {
     /// Parses and removes the first record of `input`, which is record number `number` of the batch, from 0.
+    /// `next_delta` is the least offset delta that it may have, and is advanced past it.
     #[inline]
-    pub(crate) fn parse<'a>(&self, number: u32, input: &mut &'a [u8]) -> Result<RecordRef<'a>, RecordFault> {
+    pub(crate) fn parse<'a>(
+        &self,
+        number: u32,
+        next_delta: &mut u32,
+        input: &mut &'a [u8],
+    ) -> Result<RecordRef<'a>, RecordFault> {
         let mut body = take_bytes(input).ok_or(RecordFault::Length)?;
         // Skip the record's attributes, as Kafka does: no bit is defined.
         body = body.split_first().ok_or(RecordFault::Attributes)?.1;
         let timestamp_delta = varint::read_i64(&mut body).ok_or(RecordFault::Timestamp)?;
         let timestamp = self.timestamp.checked_add(timestamp_delta).ok_or(RecordFault::Timestamp)?;
         let offset_delta = varint::read_i64(&mut body).ok_or(RecordFault::OffsetDelta)?;
-        if offset_delta != i64::from(number) && !self.ignores_offset_deltas {
+        // In a dense batch, both bounds are `number`.
+        let valid_deltas = i64::from(*next_delta)..=i64::from(number + self.missing_offsets);
+        let offset_delta = if valid_deltas.contains(&offset_delta) {
+            offset_delta as u32
+        } else if self.ignores_offset_deltas {
+            number
+        } else {
             return Err(RecordFault::OffsetDelta);
-        }
+        };
+        *next_delta = offset_delta + 1;
         let key = take_nullable_bytes(&mut body).ok_or(RecordFault::Key)?;
         let value = take_nullable_bytes(&mut body).ok_or(RecordFault::Value)?;
         let headers = parse_headers(body)?;
-        let offset = Offset::new(self.offset.get() + u64::from(number));
+        let offset = Offset::new(self.offset.get() + u64::from(offset_delta));
         Ok(RecordRef { offset, timestamp: Timestamp::new(timestamp), key, value, headers })
     }
 }
@@ -156,14 +171,18 @@ fn take_nullable_bytes<'a>(input: &mut &'a [u8]) -> Option<Option<&'a [u8]>> {
 mod tests {
     use super::*;
 
-    const BASE: RecordBase =
-        RecordBase { offset: Offset::new(100), timestamp: 1_000, ignores_offset_deltas: false };
+    const BASE: RecordBase = RecordBase {
+        offset: Offset::new(100),
+        timestamp: 1_000,
+        missing_offsets: 0,
+        ignores_offset_deltas: false,
+    };
 
     /// Length, attributes, timestamp delta -1, offset delta 1, null key, value "ab", one header "h" without a value.
     const RECORD: [u8; 12] = [22, 0, 1, 2, 1, 4, b'a', b'b', 2, 2, b'h', 1];
 
     fn parse(bytes: &[u8]) -> Result<RecordRef<'_>, RecordFault> {
-        BASE.parse(1, &mut &bytes[..])
+        BASE.parse(1, &mut 1, &mut &bytes[..])
     }
 
     #[track_caller]
@@ -203,6 +222,6 @@ mod tests {
     #[test]
     fn a_timestamp_never_overflows() {
         let base = RecordBase { timestamp: i64::MIN, ..BASE };
-        assert_eq!(base.parse(1, &mut &RECORD[..]).err(), Some(RecordFault::Timestamp));
+        assert_eq!(base.parse(1, &mut 1, &mut &RECORD[..]).err(), Some(RecordFault::Timestamp));
     }
 }

@@ -50,21 +50,21 @@ impl Records {
     /// Like [`Records::iter`], but the records are reference-counted slices of the same memory. Only header names are
     /// copied.
     pub fn into_owned(self) -> OwnedRecords {
-        OwnedRecords { records: self, position: 0, next_number: 0 }
+        OwnedRecords { records: self, position: 0, next_number: 0, next_delta: 0 }
     }
 
-    /// Like [`Records::into_owned`], but starts with the record at offset `first`.
+    /// Like [`Records::into_owned`], but skips the records before offset `first`.
     pub fn into_owned_from(self, first: Offset) -> OwnedRecords {
         let begin = self.iter_from(first);
         let position = self.encoded.len() - begin.rest.len();
-        let next_number = begin.next_number;
-        OwnedRecords { records: self, position, next_number }
+        let RecordIter { next_number, next_delta, .. } = begin;
+        OwnedRecords { records: self, position, next_number, next_delta }
     }
 
-    /// Copies the records from offset `first` on that fit into `bytes_max`, but at least one. Unlike those of
-    /// [`Records::into_owned`], they do not keep all records of the batch in memory.
+    /// Copies the records from offset `first` on that fit into `bytes_max`, but at least one if there is one. Unlike
+    /// those of [`Records::into_owned`], they do not keep all records of the batch in memory.
     pub fn copy_part(&self, first: Offset, bytes_max: usize) -> OwnedRecords {
-        // The records between `begin` and `end` are copied: the one at `first`, and the following ones that fit.
+        // The records between `begin` and `end` are copied: the first one, and the following ones that fit.
         let begin = self.iter_from(first);
         let mut end = begin.clone();
         end.next();
@@ -74,7 +74,7 @@ impl Records {
         }
         let encoded = Bytes::copy_from_slice(&begin.rest[..begin.rest.len() - end.rest.len()]);
         let records = Self { encoded, base: self.base, count: end.next_number };
-        OwnedRecords { records, position: 0, next_number: begin.next_number }
+        OwnedRecords { records, position: 0, next_number: begin.next_number, next_delta: begin.next_delta }
     }
 
     /// The records from offset `first` on. If an earlier one is malformed, starts with that one.
@@ -122,6 +122,8 @@ pub struct OwnedRecords {
     position: usize,
     /// The number of the next record in the batch, from 0.
     next_number: u32,
+    /// The least offset delta that the next record may have.
+    next_delta: u32,
 }
 
 impl Iterator for OwnedRecords {
@@ -130,30 +132,44 @@ impl Iterator for OwnedRecords {
     fn next(&mut self) -> Option<Self::Item> {
         let Records { encoded, base, count } = &self.records;
         let rest = &encoded[self.position..];
-        let mut iter = RecordIter { rest, base: *base, next_number: self.next_number, count: *count };
+        let mut iter = RecordIter {
+            rest,
+            base: *base,
+            next_number: self.next_number,
+            next_delta: self.next_delta,
+            count: *count,
+        };
         let record = iter.next()?;
         self.position = encoded.len() - iter.rest.len();
         self.next_number = iter.next_number;
+        self.next_delta = iter.next_delta;
         Some(record.map(|record| self.records.own(&record)))
     }
 }
 
 impl std::iter::FusedIterator for OwnedRecords {}
 
-/// Iterates over the records of a batch. Checks that their offsets have no gaps, that their number matches the header,
-/// and that no bytes follow them.
+/// Iterates over the records of a batch. Checks that their offsets rise, that their offsets and their number match the
+/// header, and that no bytes follow them.
 #[derive(Clone, Debug)]
 pub struct RecordIter<'a> {
     rest: &'a [u8],
     base: RecordBase,
     /// The number of the next record in the batch, from 0.
     next_number: u32,
+    /// The least offset delta that the next record may have.
+    next_delta: u32,
     count: u32,
 }
 
 impl<'a> RecordIter<'a> {
     pub(crate) fn new(encoded: &'a [u8], base: RecordBase, count: u32) -> Self {
-        Self { rest: encoded, base, next_number: 0, count }
+        Self { rest: encoded, base, next_number: 0, next_delta: 0, count }
+    }
+
+    /// The encoded records that were not returned yet.
+    pub(crate) fn rest(&self) -> &'a [u8] {
+        self.rest
     }
 
     fn fail(&mut self, error: BatchError) -> Option<Result<RecordRef<'a>, BatchError>> {
@@ -173,7 +189,7 @@ impl<'a> Iterator for RecordIter<'a> {
             let found = self.rest.len();
             return if found == 0 { None } else { self.fail(BatchError::Trailing { found }) };
         }
-        match self.base.parse(number, &mut self.rest) {
+        match self.base.parse(number, &mut self.next_delta, &mut self.rest) {
             Ok(record) => {
                 self.next_number += 1;
                 Some(Ok(record))

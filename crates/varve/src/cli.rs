@@ -10,7 +10,7 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use varve_types::TopicName;
 
 use crate::commands::{
-    acl, bench, cert, cluster, completion, console, consume, context, debug, dev, export, gossip, group,
+    acl, bench, cert, cluster, completion, console, consume, context, debug, dev, export, get, gossip, group,
     health, produce, server, topic, user, verify, version,
 };
 use crate::context::{ContextChoice, ContextName, Target};
@@ -100,6 +100,8 @@ pub(crate) enum Command {
     Produce(produce::ProduceArgs),
     /// Read records from a topic
     Consume(consume::ConsumeArgs),
+    /// Print the newest value of a key
+    Get(get::GetArgs),
     /// Create, show, change and delete topics
     #[command(subcommand)]
     Topic(topic::TopicCommand),

@@ -12,6 +12,7 @@ pub(crate) mod context;
 pub(crate) mod debug;
 pub(crate) mod dev;
 pub(crate) mod export;
+pub(crate) mod get;
 pub(crate) mod gossip;
 pub(crate) mod group;
 pub(crate) mod health;
@@ -42,6 +43,7 @@ pub(crate) fn run(cli: Cli) -> Result<(), Failure> {
         Command::Server(args) => server::run(&args, verbosity),
         Command::Produce(args) => block_on(produce::run(args, verbosity)),
         Command::Consume(args) => block_on(consume::run(args, verbosity)),
+        Command::Get(args) => block_on(get::run(args)),
         Command::Topic(command) => block_on(topic::run(command, verbosity)),
         Command::Group(command) => block_on(group::run(command, verbosity)),
         Command::Console(args) => block_on(console::run(args, verbosity)),

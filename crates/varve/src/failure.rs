@@ -23,7 +23,7 @@ pub(crate) enum Exit {
     Unavailable = 3,
     /// Authentication failed, or access is denied.
     Auth = 4,
-    /// A topic, partition, server or file does not exist.
+    /// A topic, partition, key, server or file does not exist.
     NotFound = 5,
     /// The state does not allow the operation: something exists already, or is in use.
     Precondition = 6,
@@ -223,7 +223,7 @@ fn api_hint(error: &ApiError) -> Option<String> {
         }
         Reason::DiskFull => "free space on the disk of the server; it then accepts records again",
         Reason::DataLoss => "stop the server and run `varve verify` on its data directory",
-        Reason::StorageStopped => "check the log and the disk of the server, then restart it",
+        Reason::StorageStopped => "check the log and the disk of the server; after a failed sync, restart it",
         Reason::Deadline => {
             "`varve cluster health` shows missing servers and full disks; if there are none, use a longer --timeout"
         }

@@ -6,7 +6,7 @@ pub struct Record {
     /// default (RECORD_TOO_LARGE).
     #[prost(bytes = "bytes", tag = "1")]
     pub value: ::prost::bytes::Bytes,
-    /// Offset in the log, set by the server. Offsets have no gaps.
+    /// Offset in the log, set by the server. Only compaction leaves gaps.
     #[prost(uint64, tag = "2")]
     pub offset: u64,
     /// Always 0. The book's server uses it only within its own Raft log.
@@ -176,8 +176,9 @@ pub mod log_client {
             req.extensions_mut().insert(GrpcMethod::new("log.v1.Log", "Produce"));
             self.inner.unary(req, path, codec).await
         }
-        /// Consume reads the record at one offset. If there is none, it fails with the
-        /// code 404, as the book's server does, although gRPC does not define it.
+        /// Consume reads the record at one offset, or the next record if compaction has
+        /// removed that one. For an offset outside of the log, it fails with the code
+        /// 404, as the book's server does, although gRPC does not define it.
         pub async fn consume(
             &mut self,
             request: impl tonic::IntoRequest<super::ConsumeRequest>,
@@ -290,8 +291,9 @@ pub mod log_server {
         > {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
-        /// Consume reads the record at one offset. If there is none, it fails with the
-        /// code 404, as the book's server does, although gRPC does not define it.
+        /// Consume reads the record at one offset, or the next record if compaction has
+        /// removed that one. For an offset outside of the log, it fails with the code
+        /// 404, as the book's server does, although gRPC does not define it.
         async fn consume(
             &self,
             request: tonic::Request<super::ConsumeRequest>,

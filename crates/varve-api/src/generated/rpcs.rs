@@ -9,6 +9,11 @@ impl Rpc for v1::ConsumeRequest {
     const IS_IDEMPOTENT: bool = true;
     type Response = v1::ConsumeResponse;
 }
+impl Rpc for v1::GetRequest {
+    const PATH: &'static str = "/varve.v1.LogService/Get";
+    const IS_IDEMPOTENT: bool = true;
+    type Response = v1::GetResponse;
+}
 impl Rpc for v1::GetTailRequest {
     const PATH: &'static str = "/varve.v1.LogService/GetTail";
     const IS_IDEMPOTENT: bool = true;

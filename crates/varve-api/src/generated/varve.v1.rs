@@ -32,7 +32,8 @@ pub struct ProduceRecord {
 /// Record is a committed record.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Record {
-    /// Offset in the partition. Offsets have no gaps.
+    /// Offset in the partition. Offsets increase, but can have gaps: compaction
+    /// removes records.
     #[prost(uint64, tag = "1")]
     pub offset: u64,
     /// Key, if any.
@@ -54,7 +55,8 @@ pub struct Record {
 /// EncodedBatch is a batch as stored on disk.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct EncodedBatch {
-    /// A Kafka record batch, magic 2, with its base offset.
+    /// A Kafka record batch, magic 2, with its base offset. A compacted batch keeps
+    /// its base offset and its last offset delta, but lacks records between them.
     #[prost(bytes = "bytes", tag = "1")]
     pub data: ::prost::bytes::Bytes,
     /// Append time of all records in the batch.
@@ -220,15 +222,15 @@ pub mod read_from {
     pub enum Start {
         /// This offset. Below the log start offset: OFFSET_TRIMMED. Above the high
         /// watermark: OFFSET_BEYOND_TAIL. At the high watermark, the read waits for
-        /// the next record.
+        /// the next record. At a missing offset, it begins with the next record.
         #[prost(uint64, tag = "1")]
         Offset(u64),
         /// The first record appended at or after this time, or the high watermark if
         /// there is none.
         #[prost(message, tag = "2")]
         Time(::prost_types::Timestamp),
-        /// This many records before the high watermark, or the log start offset if
-        /// there are fewer records.
+        /// This many offsets before the high watermark, or the log start offset if
+        /// that is later. A compacted topic can have fewer records from there on.
         #[prost(uint64, tag = "3")]
         TailOffset(u64),
     }
@@ -237,7 +239,7 @@ pub mod read_from {
 /// no effect.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReadBounds {
-    /// Maximum number of records.
+    /// Maximum number of records. Missing offsets do not count.
     #[prost(uint64, optional, tag = "1")]
     pub max_records: ::core::option::Option<u64>,
     /// Maximum size, in bytes of keys, values and headers in READ_FORMAT_RECORDS,
@@ -289,6 +291,12 @@ pub struct ConsumeRequest {
     /// invalid. Empty reads any topic with this name.
     #[prost(string, tag = "9")]
     pub topic_id: ::prost::alloc::string::String,
+    /// Return only the records with this key. The bounds count only these, and
+    /// batches contain no others. A search can take long, so a response or a
+    /// message of a stream may have no records before the end: continue at its
+    /// next_offset.
+    #[prost(bytes = "bytes", optional, tag = "10")]
+    pub key: ::core::option::Option<::prost::bytes::Bytes>,
 }
 /// ConsumeResponse contains records of a partition.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -300,7 +308,8 @@ pub struct ConsumeResponse {
     #[prost(message, repeated, tag = "2")]
     pub batches: ::prost::alloc::vec::Vec<EncodedBatch>,
     /// Offset for the next read: after the last record returned, within the
-    /// bounds.
+    /// bounds. It can be beyond missing offsets, even in a response without
+    /// records, so do not compute it from the records.
     #[prost(uint64, tag = "3")]
     pub next_offset: u64,
     /// Log start offset, as known to the answering replica.
@@ -325,7 +334,7 @@ pub struct ConsumeStreamRequest {
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ConsumeStreamResponse {
     /// The records. A heartbeat has neither records nor batches, but current
-    /// offsets.
+    /// offsets. So has the last response of a read that ends at a missing offset.
     #[prost(message, optional, tag = "1")]
     pub batch: ::core::option::Option<ConsumeResponse>,
     /// The server will close soon: continue from next_offset on a new stream, to
@@ -336,6 +345,43 @@ pub struct ConsumeStreamResponse {
     /// sent immediately.
     #[prost(uint32, tag = "3")]
     pub partitions: u32,
+}
+/// GetRequest selects a key.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetRequest {
+    /// Topic.
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    /// Key; may be empty. The whole request is limited to 64 KiB.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub key: ::prost::bytes::Bytes,
+    /// Partition, from 0. If absent, all partitions are searched, because clients
+    /// use different hashes, and partitions may have been added. The record with
+    /// the latest append time is then returned.
+    #[prost(uint32, optional, tag = "3")]
+    pub partition: ::core::option::Option<u32>,
+    /// Consistency. Unlike in other requests, the default is
+    /// READ_CONSISTENCY_LINEARIZABLE.
+    #[prost(enumeration = "ReadConsistency", tag = "4")]
+    pub consistency: i32,
+    /// The continuation of the previous response to the same request, if any.
+    #[prost(bytes = "bytes", tag = "5")]
+    pub continuation: ::prost::bytes::Bytes,
+}
+/// GetResponse contains the newest record with a key.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GetResponse {
+    /// The record; absent if there is none, or the search is incomplete. A record
+    /// without a value is a tombstone: the key was deleted.
+    #[prost(message, optional, tag = "1")]
+    pub record: ::core::option::Option<Record>,
+    /// Partition of the record.
+    #[prost(uint32, tag = "2")]
+    pub partition: u32,
+    /// Empty if the search is complete. A server stops after about two seconds:
+    /// send the request again with this continuation, to any server.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub continuation: ::prost::bytes::Bytes,
 }
 /// GetTailRequest selects a partition.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -709,6 +755,27 @@ pub mod log_service_client {
                 .insert(GrpcMethod::new("varve.v1.LogService", "ConsumeStream"));
             self.inner.server_streaming(req, path, codec).await
         }
+        /// Get returns the newest record with a key. It uses the index of a compacted
+        /// topic, and scans the records that have none. Errors: NOT_LEADER, NO_LEADER
+        /// and DATA_LOSS.
+        pub async fn get(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetRequest>,
+        ) -> std::result::Result<tonic::Response<super::GetResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/varve.v1.LogService/Get");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("varve.v1.LogService", "Get"));
+            self.inner.unary(req, path, codec).await
+        }
         /// GetTail returns the start and end of a partition. Errors: NOT_LEADER and
         /// NO_LEADER.
         pub async fn get_tail(
@@ -827,6 +894,15 @@ pub mod log_service_server {
             tonic::Response<BoxStream<super::ConsumeStreamResponse>>,
             tonic::Status,
         > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Get returns the newest record with a key. It uses the index of a compacted
+        /// topic, and scans the records that have none. Errors: NOT_LEADER, NO_LEADER
+        /// and DATA_LOSS.
+        async fn get(
+            &self,
+            request: tonic::Request<super::GetRequest>,
+        ) -> std::result::Result<tonic::Response<super::GetResponse>, tonic::Status> {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
         /// GetTail returns the start and end of a partition. Errors: NOT_LEADER and
@@ -1120,6 +1196,49 @@ pub mod log_service_server {
                                 max_encoding_message_size,
                             );
                         let res = grpc.server_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/varve.v1.LogService/Get" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetSvc<T: LogService>(pub Arc<T>);
+                    impl<T: LogService> tonic::server::UnaryService<super::GetRequest>
+                    for GetSvc<T> {
+                        type Response = super::GetResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as LogService>::get(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -1590,7 +1709,7 @@ pub struct MaintainServerRequest {
 pub struct MaintainServerResponse {}
 /// TopicSettings are the settings of a topic. An absent field means the server's
 /// default, in requests and responses.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, Copy, PartialEq, ::prost::Message)]
 pub struct TopicSettings {
     /// Minimum size to retain per partition, in bytes. The oldest segment is only
     /// deleted if the others are at least this large. 0 retains everything.
@@ -1611,9 +1730,30 @@ pub struct TopicSettings {
     /// Which old records are deleted. The default is CLEANUP_POLICY_DELETE.
     #[prost(enumeration = "CleanupPolicy", optional, tag = "5")]
     pub cleanup_policy: ::core::option::Option<i32>,
+    /// Time after its append time during which a record is not compacted, in
+    /// milliseconds. The default is 0.
+    #[prost(uint64, optional, tag = "6")]
+    pub min_compaction_lag_ms: ::core::option::Option<u64>,
+    /// Time after its append time at which a record is due for compaction, in
+    /// milliseconds; at least 1, and at least min_compaction_lag_ms. By default
+    /// there is no limit.
+    #[prost(uint64, optional, tag = "7")]
+    pub max_compaction_lag_ms: ::core::option::Option<u64>,
+    /// Share of a partition that has to be uncompacted before compaction starts,
+    /// from 0 to 1. The default is 0.5.
+    #[prost(double, optional, tag = "8")]
+    pub min_cleanable_dirty_ratio: ::core::option::Option<f64>,
+    /// Minimum time that a deletion, a record without a value, stays readable after
+    /// it was first compacted, in milliseconds. The default is one day.
+    #[prost(uint64, optional, tag = "9")]
+    pub delete_retention_ms: ::core::option::Option<u64>,
+    /// Age at which records can be compacted although their segment is not
+    /// complete, in milliseconds; at least 1. The default is one minute.
+    #[prost(uint64, optional, tag = "10")]
+    pub segment_ms: ::core::option::Option<u64>,
 }
 /// CreateTopicRequest describes a new topic.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CreateTopicRequest {
     /// 1 to 249 of A-Z a-z 0-9 . _ - and neither "." nor "..".
     #[prost(string, tag = "1")]
@@ -1709,7 +1849,8 @@ pub struct Topic {
     /// Time of creation.
     #[prost(message, optional, tag = "5")]
     pub create_time: ::core::option::Option<::prost_types::Timestamp>,
-    /// Effective settings on the answering server; all fields are present.
+    /// Effective settings on the answering server. All fields are present, except
+    /// max_compaction_lag_ms if there is no limit.
     #[prost(message, optional, tag = "6")]
     pub effective_settings: ::core::option::Option<TopicSettings>,
     /// Id, a UUID. A topic that is deleted and created again with the same name
@@ -1755,9 +1896,32 @@ pub struct Partition {
     /// as they answered. GetClusterHealth has the reasons.
     #[prost(uint64, repeated, tag = "10")]
     pub failed: ::prost::alloc::vec::Vec<u64>,
+    /// Archive of the replica on the server in seen_by. Absent unless the topic is
+    /// compacted, or still has an archive from earlier compaction.
+    #[prost(message, optional, tag = "11")]
+    pub archive: ::core::option::Option<PartitionArchive>,
+}
+/// PartitionArchive describes the immutable files with the older records of a
+/// partition, and the state of its compaction.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PartitionArchive {
+    /// Size of the files, in bytes. It is part of the size of the partition.
+    #[prost(uint64, tag = "1")]
+    pub size_bytes: u64,
+    /// Files that the replica lacks, or that are damaged. It fetches them from
+    /// other replicas.
+    #[prost(uint32, tag = "2")]
+    pub missing_files: u32,
+    /// Size of the records that are not compacted yet, in bytes.
+    #[prost(uint64, tag = "3")]
+    pub dirty_bytes: u64,
+    /// Progress of the running pass of compaction, from 0 to 100; absent if none is
+    /// running.
+    #[prost(uint32, optional, tag = "4")]
+    pub pass_percent: ::core::option::Option<u32>,
 }
 /// AlterTopicRequest changes a topic.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AlterTopicRequest {
     /// Name.
     #[prost(string, tag = "1")]
@@ -1962,8 +2126,8 @@ impl ServerState {
         }
     }
 }
-/// CleanupPolicy selects which old records of a topic are deleted. Compaction,
-/// which keeps only the newest record of each key, does not exist yet.
+/// CleanupPolicy selects which old records of a topic are deleted. With
+/// compaction, each record needs a key, and offsets can have gaps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum CleanupPolicy {
@@ -1971,9 +2135,10 @@ pub enum CleanupPolicy {
     Unspecified = 0,
     /// Delete records beyond the retention time or size.
     Delete = 1,
-    /// Delete no records, until compaction exists. The retention has no effect.
+    /// Delete records that a newer one with the same key replaces. The retention has
+    /// no effect.
     Compact = 2,
-    /// As CLEANUP_POLICY_DELETE, until compaction exists.
+    /// Delete records for both reasons.
     CompactDelete = 3,
 }
 impl CleanupPolicy {
@@ -4294,7 +4459,8 @@ pub struct GroupPosition {
     pub end_offset: ::core::option::Option<u64>,
     /// Number of records from the committed offset to the end. Without a committed
     /// offset, it counts all records if no member reads the topic, and is absent
-    /// otherwise.
+    /// otherwise. It counts offsets, so it includes records that compaction has
+    /// removed.
     #[prost(uint64, optional, tag = "8")]
     pub lag_records: ::core::option::Option<u64>,
     /// Time since the first of these records was appended.

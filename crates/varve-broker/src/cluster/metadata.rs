@@ -279,9 +279,9 @@ mod tests {
     use std::path::PathBuf;
     use tokio::time::pause;
     use varve_controller::{
-        ADDRESS_BYTES_MAX, CleanupPolicy, FeatureLevel, NODE_NAME_BYTES_MAX, NODES_MAX, NodeState,
-        PARTITIONS_MAX, RACK_BYTES_MAX, REMOVED_NAMES_MAX, REPLICATION_FACTOR_MAX, SECRET_BYTES_MAX, Secret,
-        SettingsChange, TopicSettings, USER_NAME_BYTES_MAX, USERS_MAX, User,
+        ADDRESS_BYTES_MAX, CleanupPolicy, DirtyRatio, FeatureLevel, NODE_NAME_BYTES_MAX, NODES_MAX,
+        NodeState, PARTITIONS_MAX, RACK_BYTES_MAX, REMOVED_NAMES_MAX, REPLICATION_FACTOR_MAX,
+        SECRET_BYTES_MAX, Secret, SettingsChange, TopicSettings, USER_NAME_BYTES_MAX, USERS_MAX, User,
     };
     use varve_replica::COMMAND_STATE_BYTES_MAX;
     use varve_types::PRODUCER_NAME_BYTES_MAX;
@@ -314,6 +314,11 @@ mod tests {
             segment_bytes: most,
             record_bytes_max: most,
             cleanup_policy: Some(CleanupPolicy::CompactDelete),
+            min_compaction_lag_ms: most,
+            max_compaction_lag_ms: most,
+            delete_retention_ms: most,
+            segment_ms: most,
+            min_cleanable_dirty_ratio: DirtyRatio::new(1.0),
             without_effect: BTreeMap::new(),
         };
         for number in 0..PARTITIONS_MAX {

@@ -129,7 +129,8 @@ pub(crate) async fn tail(
     Ok(Tail { log_start_offset, high_watermark, term, log_start_time, last_append_time })
 }
 
-/// When the record at an offset was appended; `None` if it cannot be read.
+/// When the record at an offset was appended; `None` if it cannot be read. For a missing offset, this is the time of the
+/// batch that had the record, or of the next batch if nothing is left of that one.
 pub(crate) async fn append_time(replica: &Partition, offset: Offset) -> Option<Timestamp> {
     // Every batch is too large, so that only its header is read.
     match replica.read_within(offset, None, 0).await.ok()? {

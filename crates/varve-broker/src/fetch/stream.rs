@@ -18,7 +18,7 @@ use crate::shutdown::Shutdown;
 /// An item of a streamed read.
 #[derive(Debug)]
 pub enum StreamEvent {
-    /// New records.
+    /// New records. The piece is empty if the read has only passed missing offsets.
     Piece(Piece),
     /// The topic has new partitions, or there were no new records within the heartbeat interval. The piece is empty.
     Heartbeat(Piece),
@@ -93,12 +93,14 @@ impl StreamTask {
                 return self.send(Err(Shutdown::error())).await;
             }
             let node = self.reader.source.node();
+            let from = self.reader.next;
             let piece = self.read_piece().await;
             if self.reader.source.node() != node {
                 self.metrics = self.reader.open_metrics();
             }
             match piece {
-                Ok(piece) if !piece.is_empty() => {
+                // Even without records: if the read ends in a gap, the client has to learn that it is complete.
+                Ok(piece) if piece.next_offset > from => {
                     self.metrics.set_position(self.reader.next);
                     slot.send(Ok(StreamEvent::Piece(piece)));
                 }

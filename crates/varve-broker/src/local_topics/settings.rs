@@ -1,7 +1,7 @@
 //! Topic settings, with the node's defaults filled in.
 
-use varve_controller::{CleanupPolicy, TopicSettings};
-use varve_replica::PartitionSettings;
+use varve_controller::{CleanupPolicy, DirtyRatio, TopicSettings};
+use varve_replica::{CompactionPolicy, PartitionSettings};
 use varve_storage::{PartitionConfig, Retention};
 
 /// The node's defaults for topics.
@@ -24,10 +24,12 @@ pub struct TopicDefaults {
 }
 
 /// The settings in force for a topic.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub struct EffectiveSettings {
     /// The treatment of old records.
     pub cleanup_policy: CleanupPolicy,
+    /// When records are compacted, if the cleanup policy includes compaction.
+    pub compaction: CompactionPolicy,
     /// Minimum bytes that each partition keeps; 0 keeps everything.
     pub retention_bytes: u64,
     /// Milliseconds that records are kept; 0 keeps everything.
@@ -47,8 +49,7 @@ impl TopicDefaults {
                 settings.retention_bytes.or(self.retention_bytes).unwrap_or(0),
                 settings.retention_ms.or(self.retention_ms).unwrap_or(0),
             ),
-            // Compaction does not exist yet. Everything is kept, because the newest record of each key must not be
-            // deleted.
+            // The newest record of each key must not be deleted.
             CleanupPolicy::Compact => (0, 0),
         };
         let record_bytes_max = match settings.record_bytes_max {
@@ -56,11 +57,36 @@ impl TopicDefaults {
             None => self.record_bytes_max,
         };
         let segment_bytes = settings.segment_bytes.unwrap_or(self.segment_bytes);
-        EffectiveSettings { cleanup_policy, retention_bytes, retention_ms, segment_bytes, record_bytes_max }
+        let default = CompactionPolicy::default();
+        let compaction = CompactionPolicy {
+            min_lag_ms: settings.min_compaction_lag_ms.unwrap_or(default.min_lag_ms),
+            // Kafka's clients write the greatest signed number for no limit.
+            max_lag_ms: settings
+                .max_compaction_lag_ms
+                .filter(|ms| *ms < i64::MAX.unsigned_abs())
+                .unwrap_or(default.max_lag_ms),
+            segment_ms: settings.segment_ms.unwrap_or(default.segment_ms),
+            dirty_ratio: settings.min_cleanable_dirty_ratio.map_or(default.dirty_ratio, DirtyRatio::get),
+            delete_retention_ms: settings.delete_retention_ms.unwrap_or(default.delete_retention_ms),
+        };
+        EffectiveSettings {
+            cleanup_policy,
+            compaction,
+            retention_bytes,
+            retention_ms,
+            segment_bytes,
+            record_bytes_max,
+        }
     }
 }
 
 impl EffectiveSettings {
+    /// Whether the topic is compacted.
+    #[must_use]
+    pub fn compacts(&self) -> bool {
+        self.cleanup_policy.compacts()
+    }
+
     /// The settings of the topic's partitions.
     pub(crate) fn partition(&self) -> PartitionSettings {
         let log = PartitionConfig { segment_bytes: self.segment_bytes, ..PartitionConfig::default() };

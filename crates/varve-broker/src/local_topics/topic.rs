@@ -144,7 +144,7 @@ impl Topic {
     pub fn limits(&self) -> Limits {
         Limits {
             record_bytes_max: self.settings.record_bytes_max,
-            requires_key: self.settings.cleanup_policy.compacts(),
+            requires_key: self.settings.compacts(),
             ..Limits::default()
         }
     }

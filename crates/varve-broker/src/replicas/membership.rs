@@ -114,7 +114,7 @@ struct LedReplica<'a> {
 struct CopyProgress {
     /// The generation of the placement with the new replicas.
     generation: u64,
-    /// The lowest number of entries that the replica has lacked, and since when.
+    /// The lowest number of entries and archive files that the replica has lacked, and since when.
     lag_entries: u64,
     since: Instant,
 }
@@ -253,7 +253,10 @@ impl MembershipManager {
         let members = partition.members();
         let wanted: BTreeSet<NodeId> = placement.replicas.iter().copied().collect();
         // A change waits for all new nodes, and for a majority of the future voters.
-        let can_copy_to = |node: &NodeId| alive.contains(node) && !full.contains(node);
+        // If this replica lacks archive files, there may be none to copy.
+        let can_copy_to = |node: &NodeId| {
+            alive.contains(node) && !full.contains(node) && partition.status().archive.missing_files == 0
+        };
         let can_complete = if partition.damage().is_some() {
             // A damaged log cannot be copied, so the change only removes the learners.
             !members.learners.is_empty()
@@ -386,7 +389,7 @@ impl MembershipManager {
     }
 }
 
-/// The new replica that lacks the most entries, and their number. `None` if the change has not begun, or waits for a
+/// The new replica that lacks the most entries and archive files, and their number. `None` if the change has not begun, or waits for a
 /// node that is down or has a full disk.
 fn slowest_new_replica(
     partition: &Partition,
@@ -403,7 +406,10 @@ fn slowest_new_replica(
     if !new_nodes.iter().all(is_copied) {
         return None;
     }
-    let lag = |node: NodeId| followers.get(&node).map_or(u64::MAX, |state| state.lag_entries);
+    let lag = |node: NodeId| {
+        let files = u64::from(partition.files_missing_on(node));
+        followers.get(&node).map_or(u64::MAX, |state| state.lag_entries.saturating_add(files))
+    };
     new_nodes.into_iter().map(|node| (lag(node), node)).max()
 }
 
@@ -424,6 +430,9 @@ pub(crate) async fn transfer_if_fit(
     let reason = match forwarder.describe_replica(follower, id).await {
         None => format!("node {follower} does not answer: wait until it has started"),
         Some(report) if report.has_failed => format!("the replica on node {follower} is damaged"),
+        Some(report) if report.size.is_some_and(|size| size.archive.missing_files > 0) => {
+            format!("the replica on node {follower} lacks archive files: wait until it has fetched them")
+        }
         Some(_) => return partition.transfer_leadership(follower).await,
     };
     Err(RaftGroupError::Refused { reason })

@@ -4,7 +4,9 @@
 //! - `membership`: on a partition's leader, changes the members of its Raft group to match the metadata.
 //! - `readiness`: runs the initial sync of each replica, and keeps the node unready until then after a start.
 //! - `retention`, `lag`: trims old records; measures followers.
+//! - `compaction`: schedules the compaction of partitions, and the verification of their archives.
 
+mod compaction;
 mod lag;
 mod membership;
 mod readiness;
@@ -15,6 +17,7 @@ mod store;
 pub use lag::{FollowerLag, FollowerLags};
 pub use retention::run_storage_ticks;
 
+pub(crate) use compaction::{compact_partitions, verify_archives};
 pub(crate) use lag::follower_lags;
 pub(crate) use membership::{manage_memberships, serves_clients, transfer_if_fit};
 pub(crate) use readiness::{run_initial_syncs, track_readiness};

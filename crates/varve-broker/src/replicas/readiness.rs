@@ -133,7 +133,10 @@ async fn until_replaced(
         partitions.retain(|id| lacks_replica(&state, *id));
         // A replica votes once it is copied. After that, new records must not count as progress.
         let copied = partitions.iter().filter_map(|id| match topics.partition(*id)?.replica() {
-            Replica::Open(replica) if !replica.is_voter() => Some(replica.status().next_offset.get()),
+            Replica::Open(replica) if !replica.is_voter() => {
+                let status = replica.status();
+                Some(status.next_offset.get() + status.size_bytes)
+            }
             _ => None,
         });
         let now = (partitions.len(), copied.sum::<u64>());

@@ -21,7 +21,7 @@ use varve_controller::Metadata;
 use varve_replica::{OpenReplicaError, Partition};
 use varve_types::{PartitionId, TopicName};
 
-use super::store::{Finished, OpenConditions, ReplicaStore, WantedReplica};
+use super::store::{Finished, OpenConditions, RemovalReason, ReplicaStore, WantedReplica};
 use crate::limits::{OPENING_MAX, OPENING_QUEUE_MAX, REOPEN_PAUSE_MAX, REOPEN_PAUSE_MIN};
 use crate::local_topics::{
     AnyCommandLog, LocalTopics, PublishedTopics, Replica, ReplicaChanges, Topic, TopicDefaults, TopicMap,
@@ -297,14 +297,17 @@ impl Reconciler {
                 let replica = self.replicas.remove(&id);
                 self.shard_logs.remove(&id);
                 self.retries.forget(id);
-                // A replica that was not opened since the start can be newer than the metadata.
-                let may_be_newer = replica.is_none() && metadata.may_lack_placements();
+                let removal = match replica {
+                    _ if metadata.was_deleted(id) => RemovalReason::Deleted,
+                    // A replica that was not opened since the start can be newer than the metadata.
+                    None if metadata.may_lack_placements() => RemovalReason::Unknown,
+                    _ => RemovalReason::Moved,
+                };
                 self.has_changed |= replica.is_some();
                 let removing = Arc::clone(&self.removing);
-                let is_deleted = metadata.was_deleted(id);
                 async move {
                     let _permit = removing.acquire_owned().await;
-                    store.remove(id, replica, is_deleted, may_be_newer).await
+                    store.remove(id, replica, removal).await
                 }
                 .boxed()
             }

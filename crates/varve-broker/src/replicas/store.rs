@@ -90,6 +90,18 @@ pub(super) struct OpenConditions {
     pub(super) is_damaged: bool,
 }
 
+/// Why a replica is removed. This decides what happens to its files.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum RemovalReason {
+    /// The partition was deleted, and so are the files.
+    Deleted,
+    /// The replica was moved away or replaced. Damaged files are quarantined. Sound ones are deleted, unless the node
+    /// should have the replica again.
+    Moved,
+    /// The replica may be newer than the metadata, and have records that no other has. The files are quarantined.
+    Unknown,
+}
+
 /// The result of an operation of [`ReplicaStore`].
 pub(super) enum Finished {
     /// The log of commands is set for a shard.
@@ -133,7 +145,7 @@ impl ReplicaStore {
         wanted: WantedReplica,
     ) -> Result<(Partition, Option<AnyCommandLog>), OpenReplicaError> {
         if wanted.first_term.is_some() {
-            self.set_former_aside(id, &wanted).await?;
+            self.quarantine_former(id, &wanted).await?;
         }
         let WantedReplica { kind, settings, initial_voters, min_leader_term, sole_voter, .. } = wanted;
         let group = RaftSettings {
@@ -158,10 +170,10 @@ impl ReplicaStore {
 
     /// Quarantines the replica of the former group of a partition that starts again without records, and deletes its
     /// vote, so that this node can start the group.
-    async fn set_former_aside(&self, id: PartitionId, wanted: &WantedReplica) -> Result<(), OpenError> {
+    async fn quarantine_former(&self, id: PartitionId, wanted: &WantedReplica) -> Result<(), OpenError> {
         let storage = self.storage.clone();
         let wanted = wanted.clone();
-        let set_aside = move || {
+        let quarantine = move || {
             let last = match storage.open_partition(id, PartitionConfig::default()) {
                 Ok(log) => log.last_log_id(),
                 Err(_) => None,
@@ -174,7 +186,7 @@ impl ReplicaStore {
             storage.quarantine_partition(id)?;
             storage.delete_partition(id)
         };
-        self.env.blocking.run(set_aside).await
+        self.env.blocking.run(quarantine).await
     }
 
     /// Reports to the controller that this node's replica is damaged, so that a new copy replaces it. The replica is
@@ -204,15 +216,12 @@ impl ReplicaStore {
         }
     }
 
-    /// Stops a replica, if it was opened, and removes its files. Those of a damaged one are kept in quarantine, unless
-    /// the partition was deleted. Those of a sound one stay if the node should have the replica again. With `must_keep`
-    /// they are quarantined in any case: a sound replica can have records that no other has.
+    /// Stops a replica, if it was opened, and removes its files.
     pub(super) async fn remove(
         &self,
         id: PartitionId,
         replica: Option<Replica>,
-        is_deleted: bool,
-        must_keep: bool,
+        removal: RemovalReason,
     ) -> Finished {
         let was_open = match &replica {
             Some(Replica::Open(partition)) => {
@@ -223,20 +232,20 @@ impl ReplicaStore {
             Some(Replica::Failed(error)) => matches!(**error, OpenReplicaError::Failed { .. }),
             Some(Replica::Elsewhere) | None => false,
         };
-        if is_deleted {
+        if removal == RemovalReason::Deleted {
             drop(replica);
             self.delete_files(id).await;
             return Finished::Removed;
         }
-        let must_keep = match &replica {
-            _ if must_keep => true,
+        let must_quarantine = match &replica {
+            _ if removal == RemovalReason::Unknown => true,
             Some(Replica::Open(partition)) => partition.damage().is_some(),
             Some(Replica::Failed(_)) if !was_open => true,
             Some(Replica::Elsewhere) => false,
             Some(Replica::Failed(_)) | None => !self.is_sound(id).await,
         };
         drop(replica);
-        if must_keep {
+        if must_quarantine {
             self.quarantine_files(id).await;
         } else if was_open && self.is_placed_here(id).await {
             self.close_files(id).await;
@@ -380,7 +389,7 @@ mod tests {
         votes.save(id, Vote::default(), Box::new(|saved| saved.unwrap()));
         until("the vote is saved", async || votes.get(id)).await;
         assert_eq!(store.leftovers(&store.view.state()).await, BTreeSet::from([id]));
-        within(store.remove(id, None, true, false)).await;
+        within(store.remove(id, None, RemovalReason::Deleted)).await;
         assert_eq!(store.leftovers(&store.view.state()).await, BTreeSet::new());
     }
 
@@ -411,7 +420,7 @@ mod tests {
             is_open.then(|| (target.id(), target.replica().clone()))
         };
         let (id, replica) = until("the replica is open", find_replica).await;
-        within(store.remove(id, Some(replica), false, false)).await;
+        within(store.remove(id, Some(replica), RemovalReason::Moved)).await;
         assert!(!store.storage.was_removed(id).unwrap() && !store.storage.is_rejoining(id).unwrap());
     }
 
@@ -423,7 +432,7 @@ mod tests {
         drop(store.storage.create_partition(id, PartitionConfig::default()).unwrap());
         store.storage.close_partition(id).unwrap();
         let closed = Replica::Failed(Arc::new(OpenReplicaError::Failed { id }));
-        within(store.remove(id, Some(closed), false, false)).await;
+        within(store.remove(id, Some(closed), RemovalReason::Moved)).await;
         assert!(store.storage.was_removed(id).unwrap());
         assert!(!cluster.is_quarantined(id));
     }

@@ -77,7 +77,8 @@ pub struct GroupPosition {
     pub committed_offset: Option<Offset>,
     /// The high watermark.
     pub end_offset: Option<Offset>,
-    /// The number of records that the group has yet to process.
+    /// The number of records that the group has yet to process. It counts offsets, so it includes records that
+    /// compaction has removed.
     pub lag_records: Option<u64>,
     /// The time since the first of these records was appended.
     pub lag_time: Option<Duration>,

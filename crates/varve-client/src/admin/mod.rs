@@ -29,7 +29,7 @@ pub use groups::{Group, GroupMember, GroupPosition, GroupState, GroupSummary};
 pub use reset::{OffsetChange, ResetError};
 pub use servers::{ClusterHealth, Server, ServerState};
 pub use topic_options::{CleanupPolicy, TopicOptions, TopicSetting, TopicSettings};
-pub use topics::{Partition, Topic, TopicSummary};
+pub use topics::{Partition, PartitionArchive, Topic, TopicSummary};
 pub use users::User;
 
 use crate::Client;

@@ -10,14 +10,14 @@ use varve_api::v1;
 pub enum CleanupPolicy {
     /// Records beyond the retention time or size.
     Delete,
-    /// None, until compaction exists. The retention has no effect.
+    /// Records that a newer one with the same key replaces. The retention has no effect.
     Compact,
-    /// As `Delete`, until compaction exists.
+    /// Both kinds of records.
     CompactDelete,
 }
 
 /// One setting of a topic, for [`TopicOptions::set`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq)]
 #[non_exhaustive]
 pub enum TopicSetting {
     /// Sets [`TopicSettings::retention_bytes`].
@@ -30,10 +30,20 @@ pub enum TopicSetting {
     RecordBytesMax(u64),
     /// Sets [`TopicSettings::cleanup_policy`].
     CleanupPolicy(CleanupPolicy),
+    /// Sets [`TopicSettings::min_compaction_lag`], rounded up to milliseconds.
+    MinCompactionLag(Duration),
+    /// Sets [`TopicSettings::max_compaction_lag`], rounded up to milliseconds.
+    MaxCompactionLag(Duration),
+    /// Sets [`TopicSettings::delete_retention`], rounded up to milliseconds.
+    DeleteRetention(Duration),
+    /// Sets [`TopicSettings::segment_time`], rounded up to milliseconds.
+    SegmentTime(Duration),
+    /// Sets [`TopicSettings::min_cleanable_dirty_ratio`].
+    MinCleanableDirtyRatio(f64),
 }
 
 /// The settings of a topic. `None` stands for the server's default.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq)]
 #[non_exhaustive]
 pub struct TopicSettings {
     /// The size that each partition retains at least. 0 retains everything.
@@ -46,6 +56,16 @@ pub struct TopicSettings {
     pub record_bytes_max: Option<u64>,
     /// Which old records are deleted.
     pub cleanup_policy: Option<CleanupPolicy>,
+    /// How long after it was appended a record is not compacted.
+    pub min_compaction_lag: Option<Duration>,
+    /// How long after it was appended a record is due for compaction. By default there is no limit.
+    pub max_compaction_lag: Option<Duration>,
+    /// How long a deletion stays readable at least, after it was first compacted.
+    pub delete_retention: Option<Duration>,
+    /// The age at which records can be compacted although their segment is not complete.
+    pub segment_time: Option<Duration>,
+    /// The share of a partition that has to be uncompacted before compaction starts, from 0 to 1.
+    pub min_cleanable_dirty_ratio: Option<f64>,
 }
 
 impl TopicSettings {
@@ -61,6 +81,11 @@ impl TopicSettings {
                 v1::CleanupPolicy::Compact => Some(CleanupPolicy::Compact),
                 v1::CleanupPolicy::CompactDelete => Some(CleanupPolicy::CompactDelete),
             },
+            min_compaction_lag: settings.min_compaction_lag_ms.map(Duration::from_millis),
+            max_compaction_lag: settings.max_compaction_lag_ms.map(Duration::from_millis),
+            delete_retention: settings.delete_retention_ms.map(Duration::from_millis),
+            segment_time: settings.segment_ms.map(Duration::from_millis),
+            min_cleanable_dirty_ratio: settings.min_cleanable_dirty_ratio,
         }
     }
 }
@@ -96,14 +121,13 @@ impl TopicOptions {
 
     /// Sets one setting.
     pub fn set(mut self, setting: TopicSetting) -> Self {
+        // Rounded up, because a retention of 0 would retain everything.
+        let ms =
+            |time: Duration| Some(u64::try_from(time.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX));
         let settings = &mut self.settings;
         match setting {
             TopicSetting::RetentionBytes(bytes) => settings.retention_bytes = Some(bytes),
-            TopicSetting::RetentionTime(time) => {
-                // Rounded up, because 0 would retain everything.
-                let ms = time.as_nanos().div_ceil(1_000_000);
-                settings.retention_ms = Some(u64::try_from(ms).unwrap_or(u64::MAX));
-            }
+            TopicSetting::RetentionTime(time) => settings.retention_ms = ms(time),
             TopicSetting::SegmentBytes(bytes) => settings.segment_bytes = Some(bytes),
             TopicSetting::RecordBytesMax(bytes) => settings.record_bytes_max = Some(bytes),
             TopicSetting::CleanupPolicy(policy) => settings.set_cleanup_policy(match policy {
@@ -111,12 +135,18 @@ impl TopicOptions {
                 CleanupPolicy::Compact => v1::CleanupPolicy::Compact,
                 CleanupPolicy::CompactDelete => v1::CleanupPolicy::CompactDelete,
             }),
+            TopicSetting::MinCompactionLag(time) => settings.min_compaction_lag_ms = ms(time),
+            TopicSetting::MaxCompactionLag(time) => settings.max_compaction_lag_ms = ms(time),
+            TopicSetting::DeleteRetention(time) => settings.delete_retention_ms = ms(time),
+            TopicSetting::SegmentTime(time) => settings.segment_ms = ms(time),
+            TopicSetting::MinCleanableDirtyRatio(ratio) => settings.min_cleanable_dirty_ratio = Some(ratio),
         }
         self
     }
 
     /// Returns a setting of an existing topic to the server's default. The names are `retention_bytes`, `retention_ms`,
-    /// `segment_bytes`, `record_bytes_max` and `cleanup_policy`.
+    /// `segment_bytes`, `record_bytes_max`, `cleanup_policy`, `min_compaction_lag_ms`, `max_compaction_lag_ms`,
+    /// `min_cleanable_dirty_ratio`, `delete_retention_ms` and `segment_ms`.
     pub fn reset(mut self, name: &str) -> Self {
         self.reset_settings.push(name.to_owned());
         self
@@ -152,6 +182,8 @@ mod tests {
             .partitions(6)
             .set(TopicSetting::RetentionTime(Duration::from_micros(1)))
             .set(TopicSetting::CleanupPolicy(CleanupPolicy::Compact))
+            .set(TopicSetting::MinCleanableDirtyRatio(0.3))
+            .set(TopicSetting::DeleteRetention(Duration::from_secs(5)))
             .reset("segment_bytes");
         let create = options.clone().into_create_request("orders");
         assert_eq!((create.partitions, create.replication_factor), (6, 0));
@@ -162,6 +194,8 @@ mod tests {
         let expected = TopicSettings {
             retention_time: Some(Duration::from_millis(1)),
             cleanup_policy: Some(CleanupPolicy::Compact),
+            min_cleanable_dirty_ratio: Some(0.3),
+            delete_retention: Some(Duration::from_secs(5)),
             ..TopicSettings::default()
         };
         assert_eq!(alter.settings.map(TopicSettings::from_proto), Some(expected));

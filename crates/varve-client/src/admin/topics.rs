@@ -23,7 +23,7 @@ pub struct TopicSummary {
 }
 
 /// The description of a topic.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
 pub struct Topic {
     /// Its name.
@@ -58,6 +58,22 @@ pub struct Partition {
     pub high_watermark: Option<Offset>,
     /// The size of one replica on disk.
     pub size_bytes: Option<u64>,
+    /// The archive of that replica. `None` unless the topic is compacted, or has an archive from earlier compaction.
+    pub archive: Option<PartitionArchive>,
+}
+
+/// The immutable files with the older records of a [`Partition`], and the state of its compaction.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct PartitionArchive {
+    /// The size of the files.
+    pub size_bytes: u64,
+    /// The number of files that the replica lacks, or that are damaged.
+    pub missing_files: u32,
+    /// The size of the records that are not compacted yet.
+    pub dirty_bytes: u64,
+    /// The progress of the running pass of compaction, from 0 to 100.
+    pub pass_percent: Option<u32>,
 }
 
 impl TopicSummary {
@@ -94,6 +110,12 @@ impl Partition {
             log_start_offset: partition.log_start_offset.map(Offset::new),
             high_watermark: partition.high_watermark.map(Offset::new),
             size_bytes: partition.size_bytes,
+            archive: partition.archive.map(|archive| PartitionArchive {
+                size_bytes: archive.size_bytes,
+                missing_files: archive.missing_files,
+                dirty_bytes: archive.dirty_bytes,
+                pass_percent: archive.pass_percent,
+            }),
         }
     }
 }

@@ -23,7 +23,8 @@ pub struct ConsumedBatch {
     pub append_time: Timestamp,
     /// The batch. It may contain records outside `wanted`, since batches are never split.
     pub batch: Batch,
-    /// The offsets of the records that were requested, and not returned before. Never empty.
+    /// The offsets that were requested, and not returned before. The batch has at least one record in this range. In a
+    /// compacted topic, it may lack any of the offsets, even the first one. Continue a later read at the end of the range.
     pub wanted: Range<Offset>,
 }
 
@@ -51,10 +52,23 @@ pub struct ConsumedRecord {
 }
 
 impl ConsumedBatch {
-    /// The number of wanted records.
+    /// The number of wanted records. Decodes a compacted batch if only a part of it is wanted.
     #[must_use]
     pub fn record_count(&self) -> u64 {
-        self.wanted.end.distance_from(self.wanted.start).unwrap_or(0)
+        self.count(u64::MAX).0
+    }
+
+    /// Reduces `wanted` to its first `records_max` records. Returns the number of records that it has then.
+    pub fn truncate(&mut self, records_max: u64) -> u64 {
+        let (count, end) = self.count(records_max);
+        self.wanted.end = end;
+        count
+    }
+
+    fn count(&self, records_max: u64) -> (u64, Offset) {
+        // The batch remains wanted after an error, which is returned when the records are read.
+        let undecodable = (u64::from(self.batch.record_count()).min(records_max), self.wanted.end);
+        self.batch.count_records(self.wanted.clone(), records_max).unwrap_or(undecodable)
     }
 
     /// The distinct sampled trace contexts of the wanted records, up to a limit.

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use varve_api::limits::{CONSUME_HEARTBEAT_MS_MAX, CONSUME_HEARTBEAT_MS_MIN};
 use varve_api::v1;
 use varve_types::{Offset, Timestamp, TopicId};
@@ -29,11 +30,12 @@ pub enum ReadFrom {
     Start,
     /// At the high watermark: only new records.
     End,
-    /// At this offset.
+    /// At this offset, or at the next record if compaction has removed that one.
     Offset(Offset),
     /// At the first record appended at or after this time.
     Time(Timestamp),
-    /// This many records before the high watermark, or at the log start offset.
+    /// This many offsets before the high watermark, or at the log start offset. A compacted topic can have fewer records
+    /// from there on.
     Last(u64),
 }
 
@@ -64,6 +66,7 @@ pub struct ConsumerBuilder {
     pub(super) topic: String,
     pub(super) topic_id: Option<TopicId>,
     pub(super) partitions: Option<BTreeSet<u32>>,
+    pub(super) key: Option<Bytes>,
     pub(super) from: ReadFrom,
     pub(super) until_end: bool,
     pub(super) until_offset: Option<Offset>,
@@ -85,6 +88,7 @@ impl ConsumerBuilder {
             topic: topic.into(),
             topic_id: None,
             partitions: None,
+            key: None,
             from: ReadFrom::Start,
             until_end: false,
             until_offset: None,
@@ -116,6 +120,15 @@ impl ConsumerBuilder {
     #[must_use]
     pub fn partitions(mut self, partitions: impl IntoIterator<Item = u32>) -> Self {
         self.partitions = Some(partitions.into_iter().collect());
+        self
+    }
+
+    /// Reads only the records with this key (all records). The servers find them by the index of a compacted topic, and
+    /// scan the records that have none. [`ConsumerBuilder::max_records`] counts only the records with the key, but
+    /// [`ReadFrom::Last`] counts all offsets.
+    #[must_use]
+    pub fn key(mut self, key: impl AsRef<[u8]>) -> Self {
+        self.key = Some(Bytes::copy_from_slice(key.as_ref()));
         self
     }
 

@@ -4,6 +4,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -67,6 +68,8 @@ pub(crate) struct PartitionReader {
     pub(crate) position: Position,
     pub(crate) until: Option<Offset>,
     pub(crate) until_time: Option<Timestamp>,
+    /// Only records with this key are read.
+    pub(crate) key: Option<Bytes>,
     /// Number of records that may still be read; `None` without a limit.
     pub(crate) max_records: Option<u64>,
     pub(crate) consistency: ReadConsistency,
@@ -122,6 +125,7 @@ impl PartitionReader {
             position,
             until: None,
             until_time: None,
+            key: None,
             max_records: None,
             consistency: ReadConsistency::Committed,
             clamp: false,
@@ -281,11 +285,17 @@ impl PartitionReader {
                 has_grown
             });
             let response = message.batch.unwrap_or_default();
-            let is_heartbeat = response.batches.is_empty();
+            // A search by key also sends empty messages while it passes the records of other keys.
+            let is_searching =
+                self.key.is_some() && self.position != Position::At(Offset::new(response.next_offset));
+            let is_heartbeat = response.batches.is_empty() && !is_searching;
             let bytes: usize = response.batches.iter().map(|batch| batch.data.len()).sum();
             let held = self.read_ahead.hold(bytes);
             let (batches, invalid_batch) = self.receive(response);
-            if is_heartbeat && let Some(end) = lag.check(self, addr) {
+            if is_heartbeat
+                && !self.is_done()
+                && let Some(end) = lag.check(self, addr)
+            {
                 return end;
             }
             if !batches.is_empty() {
@@ -362,6 +372,7 @@ impl PartitionReader {
             min_applied_offset: None,
             format: v1::ReadFormat::Batches as i32,
             max_wait: None,
+            key: self.key.clone(),
             topic_id: self.topic_id.map(|id| id.to_string()).unwrap_or_default(),
         };
         let heartbeat_interval = Some(duration_to_proto(self.heartbeat_interval));
@@ -380,14 +391,17 @@ impl PartitionReader {
                 Err(error) => return (batches, Some(error)),
             }
         }
-        if !matches!(self.position, Position::At(_)) {
+        let next = Offset::new(response.next_offset);
+        self.position = Position::At(match self.position {
+            // The server may have passed missing offsets after the last batch.
+            Position::At(position) => position.max(self.until.map_or(next, |until| until.min(next))),
             // There were no records, but now the start offset is known.
-            self.position = Position::At(Offset::new(response.next_offset));
-        }
+            Position::Start | Position::Since(_) => next,
+        });
         (batches, None)
     }
 
-    /// Returns the wanted part of a batch, if any. A batch may start with trimmed records, since batches are
+    /// Returns the wanted part of a batch, if it has records. A batch may start with trimmed records, since batches are
     /// never split.
     fn select(
         &mut self,
@@ -401,12 +415,9 @@ impl PartitionReader {
         let start = match self.position {
             Position::Start | Position::Since(_) => base.max(log_start),
             Position::At(next) if self.clamp => next.max(base).max(log_start),
-            Position::At(next) if base > next => {
-                return Err(ClientError::Gap { partition: self.partition, expected: next, found: base });
-            }
             // The stream started at an offset that existed. Its records are returned even if they have been trimmed
             // since then.
-            Position::At(next) => next,
+            Position::At(next) => next.max(base),
         };
         if last < start {
             return Ok(None);
@@ -420,16 +431,12 @@ impl PartitionReader {
         if self.since.is_some_and(|since| append_time < since) {
             return Ok(None);
         }
-        if let (Some(left), Some(wanted)) = (&mut self.max_records, end.distance_from(start)) {
-            *left = left.saturating_sub(wanted);
-        }
-        Ok((start < end).then(|| ConsumedBatch {
-            topic: self.topic.clone(),
-            partition: self.partition,
-            append_time,
-            batch,
-            wanted: start..end,
-        }))
+        let topic = self.topic.clone();
+        let batch =
+            ConsumedBatch { topic, partition: self.partition, append_time, batch, wanted: start..end };
+        let count = batch.record_count();
+        self.max_records = self.max_records.map(|left| left.saturating_sub(count));
+        Ok((count > 0).then_some(batch))
     }
 
     /// Handles a stream that the server closed: either a bound was reached, or the remaining records are requested

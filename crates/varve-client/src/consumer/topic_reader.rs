@@ -221,6 +221,7 @@ impl TopicReader {
             reported_partitions: self.reported_partitions.clone(),
             until: [until_end, options.until_offset].into_iter().flatten().min(),
             until_time: options.until_time,
+            key: options.key.clone(),
             max_records: options.max_records,
             consistency: options.consistency,
             clamp: options.clamp,

@@ -728,16 +728,47 @@ async fn a_permanent_error_ends_the_consumer() {
     .await;
 }
 
+/// The offsets that [`compacted`] keeps. Batches lack their first, middle and last records, and some are gone.
+const KEPT: [u64; 7] = [12, 15, 16, 40, 43, 71, 99];
+
+async fn compacted() -> (FakeCluster, Client) {
+    let (cluster, client) = filled(1).await;
+    cluster.compact(0, &KEPT);
+    (cluster, client)
+}
+
 #[tokio::test]
-async fn a_gap_is_an_error() {
+async fn bounds_can_be_missing_offsets() {
     within(async {
-        let (cluster, client) = filled(1).await;
-        cluster.state().consume_faults = vec![ConsumeFault::LeaveOut].into();
-        let consumer = client.consumer(TOPIC).from(ReadFrom::Offset(Offset::new(0)));
-        let mut consumer = consumer.until_end().build().await.expect("the topic exists");
-        let error = consumer.next().await.expect_err("ten records are missing");
-        let ClientError::Gap { expected, found, .. } = error else { panic!("{error}") };
-        assert_eq!((expected, found), (Offset::new(0), Offset::new(10)));
+        let (_cluster, client) = compacted().await;
+        assert_eq!(read_from(&client, ReadFrom::Start).await, KEPT);
+        assert_eq!(read_from(&client, ReadFrom::Last(30)).await, [71, 99], "it counts offsets");
+        for (from, until) in [(0, 5), (0, 30), (13, 16), (17, 19), (17, 42), (25, 30), (44, 71), (44, 100)] {
+            let consumer = client.consumer(TOPIC).from(ReadFrom::Offset(Offset::new(from)));
+            let consumer = consumer.until_offset(Offset::new(until)).build().await.expect("the topic exists");
+            let expected: Vec<u64> = KEPT.into_iter().filter(|kept| (from..until).contains(kept)).collect();
+            assert_eq!(read(consumer).await.expect("no error"), expected, "{from} to {until}");
+        }
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn missing_offsets_do_not_count_as_records() {
+    within(async {
+        let (cluster, client) = compacted().await;
+        let from = |offset| client.consumer(TOPIC).from(ReadFrom::Offset(Offset::new(offset)));
+        for count in 1..KEPT.len() {
+            cluster.state().consume_faults = vec![ConsumeFault::BreakAfter(1)].into();
+            let consumer = from(13).max_records(count as u64).build().await.expect("the topic exists");
+            assert_eq!(read(consumer).await.expect("no error"), KEPT[1..=count]);
+        }
+        let mut consumer = from(17).until_end().build().await.expect("the topic exists");
+        let mut counts = Vec::new();
+        while let Some(batch) = consumer.next_batch().await.expect("no error") {
+            counts.push(batch.record_count());
+        }
+        assert_eq!(counts, [2, 1, 1], "the first batch has no record from offset 17 on");
     })
     .await;
 }

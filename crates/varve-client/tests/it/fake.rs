@@ -193,6 +193,16 @@ impl FakeCluster {
         });
     }
 
+    /// Removes the records of a partition that do not have one of these offsets, as compaction does.
+    pub(crate) fn compact(&self, partition: usize, kept: &[u64]) {
+        let batches = &mut self.state().partitions[partition].batches;
+        let compact = |batch: &Batch| {
+            let compacted = batch.retain(&Limits::default(), |record| kept.contains(&record.offset.get()));
+            compacted.expect("the batch was validated")
+        };
+        *batches = batches.iter().filter_map(compact).collect();
+    }
+
     /// Adds an empty partition.
     pub(crate) fn add_partition(&self) {
         self.state().partitions.push(Partition::led_by_first());

@@ -32,8 +32,6 @@ pub(crate) enum ConsumeFault {
     EndAfter(usize),
     /// The call fails with a status.
     Fail(ApiError),
-    /// The stream skips a batch.
-    LeaveOut,
     /// The stream sends a batch with a flipped bit.
     Damage,
     /// The first response has two batches, and the second one has a flipped bit.

@@ -17,7 +17,7 @@ pub enum StartPosition {
     End,
     /// At this offset.
     Offset(u64),
-    /// This many records before the end.
+    /// This many offsets before the end.
     Last(u64),
     /// At the first record appended at or after this time.
     Time(TimePosition),

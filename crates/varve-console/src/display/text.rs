@@ -60,6 +60,12 @@ pub fn parse_ms(text: &str) -> Result<u64, String> {
     parse_duration(text).map(|duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX))
 }
 
+/// Parses a number from 0 to 1.
+pub fn parse_ratio(text: &str) -> Result<f64, String> {
+    let ratio = text.parse().ok().filter(|ratio| (0.0..=1.0).contains(ratio));
+    ratio.ok_or_else(|| "use a number from 0 to 1".into())
+}
+
 /// Returns a parser for a number of at least `min`. Its errors say what is expected, unlike those of [`str::parse`].
 pub fn number_from<T>(min: T) -> impl Fn(&str) -> Result<T, String> + Clone
 where

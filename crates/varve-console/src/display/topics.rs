@@ -1,9 +1,9 @@
 //! The state of partitions and topics in words, and their sizes.
 
-use varve_api::v1::{Partition, Server, ServerState, Topic};
+use varve_api::v1::{CleanupPolicy, Partition, PartitionArchive, Server, ServerState, Topic};
 use varve_types::replicas_wanted;
 
-use crate::display::text::{count, human_count, plural};
+use crate::display::text::{count, human_bytes, human_count, plural};
 
 /// The state of a partition without problems.
 pub const OK: &str = "ok";
@@ -44,6 +44,9 @@ impl<'a> ReplicationCheck<'a> {
         if !partition.failed.is_empty() {
             problems.push(format!("failed on {}", server_names(self.servers, &partition.failed)));
         }
+        if let Some(archive) = partition.archive.filter(|archive| archive.missing_files > 0) {
+            problems.push(format!("{} missing", plural(archive.missing_files as usize, "archive file")));
+        }
         if !partition.leaving.is_empty() {
             problems.push(format!("moving away from {}", server_names(self.servers, &partition.leaving)));
         }
@@ -81,45 +84,108 @@ pub fn topic_state(topic: &Topic, servers: &[Server]) -> String {
     format!("{state}: partition {}{others}", partition.partition)
 }
 
-/// Number of records in a partition; `None` if no server has reported its offsets.
+/// Number of offsets in a partition; `None` if no server has reported them. After compaction, it has fewer records.
 #[must_use]
-pub fn record_count(partition: &Partition) -> Option<u64> {
+pub fn offset_count(partition: &Partition) -> Option<u64> {
     Some(partition.high_watermark?.saturating_sub(partition.log_start_offset.unwrap_or(0)))
 }
 
-/// Number of records in all partitions of a topic; `None` if some of them are unknown.
+/// Whether compaction may have removed records of a topic. The archive remains if compaction is switched off.
+fn may_have_gaps(topic: &Topic) -> bool {
+    is_compacted(topic) || topic.partitions.iter().any(|partition| partition.archive.is_some())
+}
+
+/// The words before a number of records that was computed from offsets: `at most ` for a compacted topic, or else none.
+#[must_use]
+pub fn at_most(topic: &Topic) -> &'static str {
+    if may_have_gaps(topic) { "at most " } else { "" }
+}
+
+/// Number of records in all partitions of a topic; `None` if some of them are unknown, or the topic is compacted.
 #[must_use]
 pub fn topic_records(topic: &Topic) -> Option<u64> {
-    topic.partitions.iter().map(record_count).sum()
+    if may_have_gaps(topic) { None } else { topic.partitions.iter().map(offset_count).sum() }
 }
 
-/// The number of records of a topic in words: `1,234 records`, or `at least 5 records; 2 partitions did not answer`.
+/// The number of records of a topic in words: `1,234 records`, `at most 1,234 records`, or `at least 5 records; 2
+/// partitions did not answer`.
 #[must_use]
 pub fn describe_records(topic: &Topic) -> String {
-    let (records, silent) = known_records(topic);
-    let known = match (records, silent) {
-        (_, 0) => return count(records, "record"),
-        (0, _) => "an unknown number of records".to_owned(),
-        _ => format!("at least {}", count(records, "record")),
+    let records = match known_records(topic) {
+        Some((bound, records)) => format!("{bound}{}", count(records, "record")),
+        None => "an unknown number of records".to_owned(),
     };
-    format!("{known}; {} did not answer", plural(silent, "partition"))
-}
-
-/// The same for a table: `1,234`, or `at least 5`; `None` if no records are known and some partitions did not answer.
-#[must_use]
-pub fn records_cell(topic: &Topic) -> Option<String> {
-    match known_records(topic) {
-        (records, 0) => Some(human_count(records)),
-        (0, _) => None,
-        (records, _) => Some(format!("at least {}", human_count(records))),
+    match topic.partitions.iter().filter(|partition| offset_count(partition).is_none()).count() {
+        0 => records,
+        silent => format!("{records}; {} did not answer", plural(silent, "partition")),
     }
 }
 
-/// Number of records in the partitions whose offsets are known, and number of the other partitions, for which no server
-/// has answered.
-fn known_records(topic: &Topic) -> (u64, usize) {
-    let known: Vec<u64> = topic.partitions.iter().filter_map(record_count).collect();
-    (known.iter().sum(), topic.partitions.len() - known.len())
+/// The same for a table: `1,234`, `at most 1,234`, or `at least 5`; `None` if the number is unknown.
+#[must_use]
+pub fn records_cell(topic: &Topic) -> Option<String> {
+    known_records(topic).map(|(bound, records)| format!("{bound}{}", human_count(records)))
+}
+
+/// The same for one partition of the topic.
+#[must_use]
+pub fn partition_records_cell(topic: &Topic, partition: &Partition) -> Option<String> {
+    offset_count(partition).map(|offsets| match offsets {
+        0 => human_count(0),
+        _ => format!("{}{}", at_most(topic), human_count(offsets)),
+    })
+}
+
+/// The number of records of a topic, after the words that say whether it is a bound; `None` if there is no bound.
+fn known_records(topic: &Topic) -> Option<(&'static str, u64)> {
+    let known: Vec<u64> = topic.partitions.iter().filter_map(offset_count).collect();
+    let is_complete = known.len() == topic.partitions.len();
+    match known.iter().sum() {
+        0 if is_complete => Some(("", 0)),
+        offsets if is_complete => Some((at_most(topic), offsets)),
+        offsets if offsets > 0 && !may_have_gaps(topic) => Some(("at least ", offsets)),
+        _ => None,
+    }
+}
+
+/// The name of a cleanup policy, as in Kafka.
+#[must_use]
+pub fn cleanup_policy_name(policy: CleanupPolicy) -> &'static str {
+    match policy {
+        CleanupPolicy::Unspecified | CleanupPolicy::Delete => "delete",
+        CleanupPolicy::Compact => "compact",
+        CleanupPolicy::CompactDelete => "compact,delete",
+    }
+}
+
+/// Parses the name of a cleanup policy.
+///
+/// # Errors
+/// The valid names, if it is another one.
+pub fn parse_cleanup_policy(text: &str) -> Result<CleanupPolicy, String> {
+    match text {
+        "delete" => Ok(CleanupPolicy::Delete),
+        "compact" => Ok(CleanupPolicy::Compact),
+        "compact,delete" | "delete,compact" => Ok(CleanupPolicy::CompactDelete),
+        _ => Err("use delete, compact, or compact,delete".to_owned()),
+    }
+}
+
+/// Whether a topic is compacted.
+#[must_use]
+pub fn is_compacted(topic: &Topic) -> bool {
+    let policy = topic.effective_settings.unwrap_or_default().cleanup_policy();
+    matches!(policy, CleanupPolicy::Compact | CleanupPolicy::CompactDelete)
+}
+
+/// What is left to compact in a partition: `12.0 MiB`, or `12.0 MiB (pass at 40 %)`.
+#[must_use]
+pub fn uncompacted_cell(archive: PartitionArchive) -> String {
+    let dirty = human_bytes(archive.dirty_bytes);
+    match archive.pass_percent {
+        Some(percent) => format!("{dirty} (pass at {percent} %)"),
+        None => dirty,
+    }
 }
 
 /// Size of a topic in bytes, with one replica of each partition; `None` if that of a partition is unknown.
@@ -143,6 +209,8 @@ pub fn server_names(servers: &[Server], ids: &[u64]) -> String {
 
 #[cfg(test)]
 mod tests {
+    use varve_api::v1::TopicSettings;
+
     use super::*;
 
     fn server(id: u64, alive: bool) -> Server {
@@ -176,6 +244,8 @@ mod tests {
         assert_eq!(state(&three, &lost), "no leader, moving away from server 4,server 5, offsets unknown");
         let unopened = Partition { failed: vec![2, 3], ..of(&[1, 2, 3]) };
         assert_eq!(state(&three, &unopened), "failed on node-2,node-3");
+        let archive = Some(PartitionArchive { missing_files: 2, ..PartitionArchive::default() });
+        assert_eq!(state(&three, &Partition { archive, ..of(&[1, 2, 3]) }), "2 archive files missing");
         let by_follower = Partition { seen_by: Some(2), ..of(&[1, 2, 3]) };
         assert_eq!(state(&three, &by_follower), "offsets reported by node-2");
         assert_eq!(state(&three, &Partition { seen_by: None, ..by_follower }), "offsets unknown");
@@ -200,6 +270,23 @@ mod tests {
         assert_eq!(state(std::slice::from_ref(&good)), "ok");
         assert_eq!(state(&[good.clone(), damaged.clone()]), "failed on node-1: partition 1");
         assert_eq!(state(&[good, damaged, leaderless]), "no leader, offsets unknown: partition 2 and 1 more");
+    }
+
+    #[test]
+    fn offsets_of_a_compacted_topic_are_an_upper_bound_of_its_records() {
+        let compacted = |ends: &[Option<u64>]| {
+            let of = |end: &Option<u64>| Partition { high_watermark: *end, ..Partition::default() };
+            let cleanup_policy = Some(CleanupPolicy::Compact as i32);
+            let effective_settings = Some(TopicSettings { cleanup_policy, ..TopicSettings::default() });
+            Topic { partitions: ends.iter().map(of).collect(), effective_settings, ..Topic::default() }
+        };
+        let topic = compacted(&[Some(1000), Some(0)]);
+        assert_eq!(describe_records(&topic), "at most 1,000 records");
+        assert_eq!(topic_records(&topic), None);
+        let cell = |number: usize| partition_records_cell(&topic, &topic.partitions[number]);
+        assert_eq!((cell(0).as_deref(), cell(1).as_deref()), (Some("at most 1,000"), Some("0")));
+        assert_eq!(describe_records(&compacted(&[Some(0)])), "0 records");
+        assert_eq!(records_cell(&compacted(&[Some(1000), None])), None);
     }
 
     #[test]

@@ -6,7 +6,7 @@ use std::time::Instant;
 use crate::display::position::StartPosition;
 use crate::display::text::{count, human_bytes, human_count, plural};
 use crate::display::time::{format_time, now_ms};
-use crate::display::topics::record_count;
+use crate::display::topics::{at_most, offset_count};
 use hyper::StatusCode;
 use maud::{Markup, html};
 use varve_api::time::{ms_from_timestamp, timestamp_from_ms};
@@ -101,7 +101,7 @@ async fn records(
     let is_searching = search.has_filter() && !is_following && step.is_incomplete();
     let next = step.next_address(name, query, is_searching);
     // An empty partition matters only while the page follows new records.
-    let can_have_records = |partition: &Partition| is_following || record_count(partition) != Some(0);
+    let can_have_records = |partition: &Partition| is_following || offset_count(partition) != Some(0);
     let is_omitted = |partition: &&Partition| !step.rounds[0].contains(&partition.partition);
     let is_partial = step.rounds.len() == 1
         && query.get("partition").is_empty()
@@ -222,6 +222,7 @@ impl Step {
             _ => String::new(),
         };
         match (search.has_filter(), self.found) {
+            (true, _) if search.key.is_some() => format!("{found} found{place}."),
             (true, _) => format!("{found} found{place}, among {} searched.", count(self.searched, "record")),
             (false, 0) => format!("No records{place}."),
             (false, _) => format!("{found}{place}."),
@@ -233,7 +234,7 @@ impl Step {
         let left = |number: &u32| {
             let partition = topic.partitions.get(*number as usize)?;
             match (self.listing.next.get(number), &self.position) {
-                (None, _) => record_count(partition),
+                (None, _) => offset_count(partition),
                 (Some(next), Position::Before(_)) => {
                     next.checked_sub(partition.log_start_offset.unwrap_or(0))
                 }
@@ -244,7 +245,7 @@ impl Step {
         let total = total.fold(self.searched, u64::saturating_add);
         html! {
             progress value=(self.searched) max=(total.max(1)) aria-label="Searched records" {}
-            " Searched " (human_count(self.searched)) " of " (count(total, "record")) ": "
+            " Searched " (human_count(self.searched)) " of " (at_most(topic)) (count(total, "record")) ": "
             (human_count(self.found)) " found so far."
         }
     }
@@ -277,7 +278,7 @@ fn rounds(topic: &Topic, search: &Search, query: &Fields) -> Result<Vec<Vec<u32>
     }
     // That of the key first, then those with records.
     let mut all: Vec<&Partition> = topic.partitions.iter().collect();
-    all.sort_by_key(|found| (Some(found.partition) != likely, record_count(found).unwrap_or(0) == 0));
+    all.sort_by_key(|found| (Some(found.partition) != likely, offset_count(found).unwrap_or(0) == 0));
     Ok(vec![all.into_iter().take(PARTITIONS_MAX).map(|partition| partition.partition).collect()])
 }
 
@@ -472,10 +473,14 @@ fn in_a_terminal(console: &Console, search: &Search, query: &Fields, listing: &L
         if !query.get("partition").is_empty() {
             flags.extend(["--partition", query.get("partition")]);
         }
+        let key = query.raw("key").replace('\\', r"\\");
+        if !key.is_empty() {
+            flags.extend(["--key", &key]);
+        }
         flags.extend(["-o", if search.has_filter() { "jsonl" } else { "table" }]);
         vec![consume(&flags) + &jq_filter(query)]
     } else {
-        // The list has consecutive records of each partition.
+        // The list has all records of a range of offsets in each partition.
         let mut ranges = BTreeMap::<u32, (u64, u64)>::new();
         for Found { partition, record } in &listing.records {
             let (from, until) = ranges.entry(*partition).or_insert((record.offset, 0));
@@ -491,30 +496,26 @@ fn in_a_terminal(console: &Console, search: &Search, query: &Fields, listing: &L
     html! { @if !lines.is_empty() { section .below { h2 { "In a terminal" } (copyable(&lines.join("\n"))) } } }
 }
 
-/// The end of a command line that selects the records of a search; empty without a search.
+/// The end of a command line that selects the records with the text of a search; empty without a text.
 fn jq_filter(query: &Fields) -> String {
-    let mut words = vec!["jq", "-c"];
-    let mut conditions = Vec::new();
-    for (field, condition) in [("key", ".key == $key"), ("text", r#"(.value // "" | contains($text))"#)] {
-        if !query.raw(field).is_empty() {
-            words.extend(["--arg", field, query.raw(field)]);
-            conditions.push(condition);
+    match query.raw("text") {
+        "" => String::new(),
+        text => {
+            let jq = quoted(&["jq", "-c", "--arg", "text", text]);
+            format!(r#" | {jq} 'select(.value // "" | contains($text))'"#)
         }
     }
-    if conditions.is_empty() {
-        return String::new();
-    }
-    format!(" | {} 'select({})'", quoted(&words), conditions.join(" and "))
 }
 
-/// A record as a whole.
+/// A record as a whole. Shows the nearest one if compaction has removed it.
 pub(crate) async fn record(
     console: &Console,
     name: &TopicName,
-    (partition, offset): (u32, u64),
+    (partition, requested): (u32, u64),
     query: &Fields,
 ) -> Result<Answer, Problem> {
-    let record = find(console, name, partition, offset).await?;
+    let record = find_nearest(console.client(), name, (partition, requested), query).await?;
+    let offset = record.offset;
     let size = record.value.as_ref().map_or(0, |value| value.len());
     let path = record_path(name, partition, offset);
     let created = record.create_time.as_ref().and_then(ms_from_timestamp).map(format_time);
@@ -527,10 +528,13 @@ pub(crate) async fn record(
             title: html! { "Record " (offset) " of partition " (partition) },
             summary: html! { "Appended at " (append_time(&record).unwrap_or_default()) "." },
             actions: html! {
-                @if offset > 0 { a .button href=(record_path(name, partition, offset - 1)) { "Previous" } }
+                @if offset > 0 { a .button href=(url(&record_path(name, partition, offset - 1), &[("step", "back")])) { "Previous" } }
                 a .button href=(record_path(name, partition, offset + 1)) { "Next" }
             },
         })
+        @if offset != requested {
+            p .note { "Compaction has removed record " (requested) ". This is the nearest one." }
+        }
         section .card {
             dl {
                 dt { "Key" } dd .mono { (key(&record)) }
@@ -571,17 +575,35 @@ pub(crate) async fn file(
     name: &TopicName,
     (partition, offset): (u32, u64),
 ) -> Result<Answer, Problem> {
-    let record = find(console, name, partition, offset).await?;
+    let record = read_record(console.client(), name, partition, offset).await?;
+    let record = record.filter(|record| record.offset == offset);
+    let record = record.ok_or_else(|| no_record(name, partition, offset))?;
     let bytes = record.value.unwrap_or_default();
     Ok(Answer::File { name: format!("{name}-{partition}-{offset}"), bytes })
 }
 
-async fn find(console: &Console, name: &TopicName, partition: u32, offset: u64) -> Result<Record, Problem> {
-    let found = read_record(console.client(), name, partition, offset).await?;
-    found.ok_or_else(|| {
-        let message = format!("Partition {partition} of topic {name} has no record {offset}");
-        Problem::new(StatusCode::NOT_FOUND, message).advice("It does not exist yet, or it was deleted.")
-    })
+/// The record at an offset. If the offset is missing, the next record, or the previous one after a step back.
+async fn find_nearest(
+    client: &Client,
+    name: &TopicName,
+    (partition, offset): (u32, u64),
+    query: &Fields,
+) -> Result<Record, Problem> {
+    let record = match read_record(client, name, partition, offset).await? {
+        Some(next) if next.offset > offset && query.get("step") == "back" => {
+            let before = Cursor::from([(partition, offset)]);
+            let earlier =
+                search(name, &Fields::default()).newest_first(client, &before, &Cursor::new()).await?;
+            earlier.records.into_iter().next().map(|found| found.record)
+        }
+        record => record,
+    };
+    record.ok_or_else(|| no_record(name, partition, offset))
+}
+
+fn no_record(name: &TopicName, partition: u32, offset: u64) -> Problem {
+    let message = format!("Partition {partition} of topic {name} has no record {offset}");
+    Problem::new(StatusCode::NOT_FOUND, message).advice("It does not exist yet, or it was deleted.")
 }
 
 #[cfg(test)]

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use crate::display::text::{human_bytes, human_count, human_duration, plural};
+use crate::display::text::{human_bytes, human_duration, plural};
 use crate::display::topics::{
-    OK, ReplicationCheck, describe_records, record_count, server_name, topic_bytes,
+    OK, ReplicationCheck, cleanup_policy_name, describe_records, is_compacted, partition_records_cell,
+    server_name, topic_bytes, uncompacted_cell,
 };
 use maud::{Markup, html};
 use varve_api::v1::{AlterTopicRequest, Server, Topic, TopicSettings};
@@ -12,7 +13,8 @@ use varve_types::TopicName;
 
 use super::ROWS_MAX;
 use super::topics::{
-    REPLICAS_HINT, SETTINGS, parse_number, parse_settings, retention, setting_fields, state_markup,
+    CLEANUP_POLICY, REPLICAS_HINT, SETTINGS, parse_number, parse_settings, retention, setting_fields,
+    state_markup,
 };
 use crate::http::{Answer, Console, Fields};
 use crate::view::{Heading, Page, Problem, Severity, Tab, command, field, or_dash, pager, state, url};
@@ -98,6 +100,10 @@ fn table(topic: &Topic, servers: &[Server], start: usize) -> Markup {
                         th scope="col" .number { "Next offset" }
                         th scope="col" .number { "Records" }
                         th scope="col" .number { "Size" }
+                        @if is_compacted(topic) {
+                            th scope="col" .number { "Archive" }
+                            th scope="col" .number { "Uncompacted" }
+                        }
                         th scope="col" { "State" }
                     }
                 }
@@ -116,8 +122,12 @@ fn table(topic: &Topic, servers: &[Server], start: usize) -> Markup {
                             }
                             td .number data-label="First offset" { (number(partition.log_start_offset)) }
                             td .number data-label="Next offset" { (number(partition.high_watermark)) }
-                            td .number data-label="Records" { (or_dash(record_count(partition), human_count)) }
+                            td .number data-label="Records" { (or_dash(partition_records_cell(topic, partition), |records| records)) }
                             td .number data-label="Size" { (or_dash(partition.size_bytes, human_bytes)) }
+                            @if is_compacted(topic) {
+                                td .number data-label="Archive" { (or_dash(partition.archive, |archive| human_bytes(archive.size_bytes))) }
+                                td .number data-label="Uncompacted" { (or_dash(partition.archive, uncompacted_cell)) }
+                            }
                             td data-label="State" {
                                 @if problem == OK { (state(Severity::Good, OK)) }
                                 @else if partition.leader.is_none() { (state(Severity::Bad, &problem)) }
@@ -168,16 +178,21 @@ fn alter_request(name: &TopicName, form: &Fields) -> Result<AlterTopicRequest, P
         retention_bytes: given.retention_bytes.filter(|_| is_changed("retention-bytes")),
         segment_bytes: given.segment_bytes.filter(|_| is_changed("segment-bytes")),
         record_bytes_max: given.record_bytes_max.filter(|_| is_changed("record-bytes-max")),
-        cleanup_policy: None,
+        cleanup_policy: given.cleanup_policy.filter(|_| is_changed(CLEANUP_POLICY)),
+        ..TopicSettings::default()
     };
-    let emptied = SETTINGS.iter().filter(|(field, ..)| is_changed(field) && form.get(field).is_empty());
+    let fields = SETTINGS
+        .map(|(field, setting, ..)| (field, setting))
+        .into_iter()
+        .chain([(CLEANUP_POLICY, "cleanup_policy")]);
+    let emptied = fields.filter(|(field, _)| is_changed(field) && form.get(field).is_empty());
     let factor = parse_number(form, "replication-factor")?;
     Ok(AlterTopicRequest {
         name: name.to_string(),
         settings: Some(settings).filter(|settings| *settings != TopicSettings::default()),
         partitions: parse_number(form, "partitions")?.filter(|_| is_changed("partitions")),
         replication_factor: factor.filter(|_| is_changed("replication-factor")),
-        reset_settings: emptied.map(|(_, setting, ..)| (*setting).to_owned()).collect(),
+        reset_settings: emptied.map(|(_, setting)| setting.to_owned()).collect(),
     })
 }
 
@@ -199,13 +214,16 @@ fn settings_page(
         "retention-bytes" => settings.retention_bytes.map_or_else(String::new, exact_bytes),
         "segment-bytes" => settings.segment_bytes.map_or_else(String::new, exact_bytes),
         "record-bytes-max" => settings.record_bytes_max.map_or_else(String::new, exact_bytes),
+        CLEANUP_POLICY if is_compacted(topic) => cleanup_policy_name(settings.cleanup_policy()).to_owned(),
         _ => String::new(),
     };
     let value = |name: &str| form.map_or_else(|| current(name), |form| form.get(name).to_owned());
     // See `alter_request`. After an error, these are still the texts of the first page.
     let loaded =
         |name: &str| form.map_or_else(|| current(name), |form| form.get(&format!("was-{name}")).to_owned());
-    let names = ["partitions", "replication-factor"].into_iter().chain(SETTINGS.map(|(name, ..)| name));
+    let names = ["partitions", "replication-factor", CLEANUP_POLICY]
+        .into_iter()
+        .chain(SETTINGS.map(|(name, ..)| name));
     let path = format!("/topics/{}", topic.name);
     let content = html! {
         (head(console, topic, TopicTab::Settings))
@@ -300,6 +318,13 @@ mod tests {
             ("segment-bytes", "128MiB"),
         ];
         assert_eq!(request(&fields), unchanged);
+        let compacted = request(&[&fields[..], &[(CLEANUP_POLICY, "compact")]].concat());
+        assert_eq!(
+            compacted.settings.map(|settings| cleanup_policy_name(settings.cleanup_policy())),
+            Some("compact")
+        );
+        let reset = request(&[&fields[..], &[("was-cleanup-policy", "compact")]].concat());
+        assert_eq!(reset.reset_settings, ["cleanup_policy"]);
         fields[1].1 = "5";
         fields[3].1 = "1GiB";
         fields[4].1 = "";

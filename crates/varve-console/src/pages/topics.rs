@@ -4,7 +4,9 @@ use std::num::NonZeroU32;
 use std::time::Duration;
 
 use crate::display::text::{human_bytes, human_duration, parse_bytes, parse_ms, plural};
-use crate::display::topics::{OK, ReplicationCheck, records_cell, topic_bytes, topic_state};
+use crate::display::topics::{
+    OK, ReplicationCheck, is_compacted, parse_cleanup_policy, records_cell, topic_bytes, topic_state,
+};
 use futures::future::join;
 use futures::{StreamExt, stream};
 use maud::{Markup, html};
@@ -14,7 +16,7 @@ use super::{CALLS_AT_ONCE, DESCRIBE_TIMEOUT, ROWS_MAX, rounded};
 use crate::activity::Activity;
 use crate::http::{Answer, Console, Fields};
 use crate::view::{
-    Heading, Page, Problem, Severity, Tab, command, field, or_dash, pager, rights_hint, state, url,
+    Heading, Page, Problem, Severity, Tab, choice, command, field, or_dash, pager, rights_hint, state, url,
 };
 
 /// The fields with settings of a topic, in the forms that create and change one: the name of the field, that of the
@@ -40,6 +42,9 @@ pub(super) const SETTINGS: [(&str, &str, &str, &str); 4] = [
         "Key, value and headers together, less than 8 MiB.",
     ),
 ];
+
+/// The field with the cleanup policy, in the same forms. It is empty for the default.
+pub(super) const CLEANUP_POLICY: &str = "cleanup-policy";
 
 /// Describes the field with the number of replicas, in the same forms.
 pub(super) const REPLICAS_HINT: &str = "1 to 7. With 3 replicas, the topic survives the loss of one server.";
@@ -154,7 +159,8 @@ pub(super) fn retention(topic: &Topic) -> String {
     let size = settings.retention_bytes.filter(|bytes| *bytes > 0);
     let size = size.map(|bytes| format!("{} per partition", human_bytes(bytes)));
     let limits: Vec<String> = age.into_iter().chain(size).collect();
-    if limits.is_empty() { "forever".to_owned() } else { limits.join(", ") }
+    let limits = if limits.is_empty() { "forever".to_owned() } else { limits.join(", ") };
+    if is_compacted(topic) { format!("the newest of each key, {limits}") } else { limits }
 }
 
 /// The state of a topic, with its color.
@@ -179,6 +185,11 @@ fn short_state(topic: &Topic, servers: &[Server]) -> Markup {
         (count(&|partition| partition.leader.is_none()), Severity::Bad, "without a leader"),
         (count(&|partition| replication.is_under_replicated(partition)), Severity::Warn, "under-replicated"),
         (count(&|partition| !partition.failed.is_empty()), Severity::Warn, "with a failed replica"),
+        (
+            count(&|partition| partition.archive.is_some_and(|archive| archive.missing_files > 0)),
+            Severity::Warn,
+            "with missing files",
+        ),
         (count(&|partition| !partition.leaving.is_empty()), Severity::Warn, "moving"),
         (count(&|partition| replication.state(partition) != OK), Severity::Warn, "not answering"),
     ];
@@ -247,7 +258,15 @@ async fn try_create(console: &Console, form: &Fields) -> Result<Topic, Problem> 
 
 /// The fields with settings; `value` returns the text of each.
 pub(super) fn setting_fields(value: impl Fn(&str) -> String) -> Markup {
-    html! { @for (name, _, label, hint) in SETTINGS { (field(name, label, &value(name), hint)) } }
+    let policies = [
+        ("", "Delete by age and size"),
+        ("compact", "Compact: keep the newest of each key"),
+        ("compact,delete", "Compact, and delete by age and size"),
+    ];
+    html! {
+        @for (name, _, label, hint) in SETTINGS { (field(name, label, &value(name), hint)) }
+        (choice(CLEANUP_POLICY, "Old records", &value(CLEANUP_POLICY), &policies))
+    }
 }
 
 /// A field with a positive number; `None` if it is empty.
@@ -270,12 +289,19 @@ pub(super) fn parse_settings(form: &Fields) -> Result<TopicSettings, Problem> {
             |hint| Problem::invalid(format!("{text:?} is not valid here")).advice(format!("Please {hint}."));
         if text.is_empty() { Ok(None) } else { parse(text).map(Some).map_err(invalid) }
     };
+    let cleanup_policy = match form.get(CLEANUP_POLICY) {
+        "" => None,
+        text => Some(parse_cleanup_policy(text).map_err(|hint| {
+            Problem::invalid(format!("{text:?} is not valid here")).advice(format!("Please {hint}."))
+        })?),
+    };
     Ok(TopicSettings {
         retention_ms: parse("retention-age", parse_ms)?,
         retention_bytes: parse("retention-bytes", parse_bytes)?,
         segment_bytes: parse("segment-bytes", parse_bytes)?,
         record_bytes_max: parse("record-bytes-max", parse_bytes)?,
-        cleanup_policy: None,
+        cleanup_policy: cleanup_policy.map(Into::into),
+        ..TopicSettings::default()
     })
 }
 

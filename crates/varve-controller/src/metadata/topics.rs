@@ -31,6 +31,7 @@ impl Metadata {
         if self.nodes.last_id().is_none() {
             return Err(MetadataError::NoNodes);
         }
+        topic.settings.check()?;
         self.check_settings_size(name, &topic.settings)?;
         topic.partitions = self.assign_partition_ids(partitions as usize)?;
         let name: Arc<str> = name.into();
@@ -85,6 +86,7 @@ impl Metadata {
             topic.replication_factor = factor;
         }
         topic.settings.change(change);
+        topic.settings.check()?;
         self.check_settings_size(&name, &topic.settings)?;
         topic.partitions.extend(self.assign_partition_ids(wanted - has)?);
         if topic == *before {

@@ -171,6 +171,25 @@ metrics! {
     /// Topics in the cluster.
     TOPICS = Kind::Gauge, "varve.topics", "{topic}", [];
 
+    // Compaction.
+    /// Bytes of the archives of the replicas on this node.
+    ARCHIVE_SIZE = Kind::Gauge, "varve.archive.size", "By", [];
+    /// Archive files that replicas on this node lack, or that are damaged.
+    ARCHIVE_FILES_MISSING = Kind::Gauge, "varve.archive.files.missing", "{file}", [];
+    /// Bytes that are not compacted yet, in the partitions of compacted topics that this node leads.
+    COMPACTION_DIRTY = Kind::Gauge, "varve.compaction.dirty", "By", [];
+    /// `varve.compaction.dirty` by topic.
+    TOPIC_COMPACTION_DIRTY = Kind::DynamicGauge, "varve.topic.compaction.dirty", "By", [TOPIC];
+    /// Passes of compaction that have ended on this node.
+    COMPACTION_PASSES = Kind::Counter, "varve.compaction.passes", "{pass}",
+        [Label { name: "result", values: "`completed`, `interrupted` (the leader, the replicas or the settings changed), `failed`" }];
+    /// Bytes read and written by completed passes of compaction.
+    COMPACTION_PROCESSED = Kind::Counter, "varve.compaction.processed", "By", [];
+    /// 1 while a pass of compaction is running on this node, otherwise 0.
+    COMPACTION_ACTIVE = Kind::Gauge, "varve.compaction.active", "", [];
+    /// Progress of the running pass of compaction, from 0 to 1.
+    COMPACTION_PROGRESS = Kind::DynamicGauge, "varve.compaction.progress", "1", [TOPIC, PARTITION];
+
     // Consumers.
     /// Records that a consume stream has not received yet, for the streams that are furthest behind.
     STREAM_LAG = Kind::DynamicGauge, "varve.stream.lag", "{record}", [TOPIC, PARTITION, STREAM];

@@ -1,5 +1,6 @@
 //! One replica of a consensus group.
 
+use super::archive_files::{ArchiveWork, run_archive_sync};
 use super::commands::{FORWARDED_COMMANDS_MAX, SnapshotFile, wait_durable};
 use super::failure_detector::RunTime;
 use super::log_store::{DiskWait, LogStore};
@@ -87,6 +88,7 @@ pub(crate) struct RaftGroup {
     log_bytes_max: u64,
     pub(super) election_timer: Mutex<ElectionTimer>,
     pub(super) maintenance: Arc<MaintenanceRequests>,
+    pub(crate) archive_work: ArchiveWork,
     metrics: Arc<ReplicaMetrics>,
 }
 
@@ -206,6 +208,7 @@ impl RaftGroup {
             log_bytes_max,
             election_timer: Mutex::new(ElectionTimer::new(!is_rejoining)),
             maintenance: Arc::clone(&maintenance),
+            archive_work: ArchiveWork::default(),
             metrics,
         });
         peers.add(&group);
@@ -257,7 +260,11 @@ impl RaftGroup {
         self.peers.node()
     }
 
-    pub(super) fn peers(&self) -> &Peers {
+    pub(crate) fn blocking(&self) -> Blocking {
+        self.blocking
+    }
+
+    pub(crate) fn peers(&self) -> &Peers {
         &self.peers
     }
 
@@ -524,9 +531,15 @@ fn consensus_error(error: impl fmt::Display) -> OpenReplicaError {
 /// Does the work that the state machine requests, until the replica stops.
 async fn run_maintenance(group: Weak<RaftGroup>, requests: Arc<MaintenanceRequests>) {
     let Some(mut leadership) = group.upgrade().map(|group| group.leadership()) else { return };
+    let mut syncs_archive = false;
     loop {
         tokio::select! {
             biased;
+            // That task takes the later requests.
+            () = requests.archive.notified(), if !syncs_archive => {
+                syncs_archive = true;
+                drop(varve_env::spawn_task(run_archive_sync(group.clone(), Arc::clone(&requests))));
+            }
             () = requests.snapshot.notified() => {
                 let Some(group) = running(&group) else { return };
                 build_snapshot(group, &requests).await;

@@ -18,8 +18,9 @@ use openraft::raft::{VoteRequest, VoteResponse};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::oneshot;
+use tokio::sync::{OwnedRwLockReadGuard, oneshot};
 use tokio::time::Instant;
 use varve_storage::{Entry, LogId, PartitionLog, StoredMembership, Vote, VoteStore};
 use varve_types::{Index, NodeId, Term};
@@ -108,7 +109,7 @@ impl RaftGroup {
             let end = self.log().last_log_id().map(|last| last.index);
             tokio::select! {
                 biased;
-                caught_up = self.wait_matched(node, end) => caught_up?,
+                caught_up = self.wait_entries_and_files(node, end) => caught_up?,
                 () = self.leadership_lost(term) => return Err(self.leadership_error()),
             }
             let is_caught_up = began.elapsed() < Duration::from_millis(self.timing.election_ms);
@@ -117,6 +118,13 @@ impl RaftGroup {
             }
             tokio::time::sleep(CHANGE_RETRY_PAUSE).await;
         }
+    }
+
+    /// Returns once a member has acknowledged all entries up to `end`, and has all archive files.
+    async fn wait_entries_and_files(&self, node: NodeId, end: Option<Index>) -> Result<(), RaftGroupError> {
+        self.wait_matched(node, end).await?;
+        self.wait_for_files(&BTreeSet::from([node])).await;
+        Ok(())
     }
 
     /// Whether a member answers requests for its vote, with any result. One that rejoins the group rejects them until
@@ -299,6 +307,11 @@ impl RaftGroup {
         change: ChangeMembers<u64, ()>,
     ) -> BoxFuture<'_, Result<(), RaftGroupError>> {
         async move {
+            let turn = tokio::select! {
+                biased;
+                turn = self.prepare_archive(&change) => Arc::new(turn),
+                () = self.leadership_lost(term) => return Err(self.leadership_error()),
+            };
             let since = Instant::now();
             loop {
                 self.wake().await;
@@ -309,7 +322,11 @@ impl RaftGroup {
                 }
                 let raft = self.raft().clone();
                 let change = change.clone();
-                let mut task = tokio::spawn(async move { raft.change_membership(change, false).await });
+                let turn = Arc::clone(&turn);
+                let mut task = tokio::spawn(async move {
+                    let _turn = turn;
+                    raft.change_membership(change, false).await
+                });
                 let outcome = tokio::select! {
                     biased;
                     outcome = &mut task => outcome,
@@ -330,6 +347,15 @@ impl RaftGroup {
             }
         }
         .boxed()
+    }
+
+    /// Before a change of the voters: waits until a majority of the new ones has all archive files. No file is added
+    /// until the result is dropped.
+    async fn prepare_archive(&self, change: &ChangeMembers<u64, ()>) -> Option<OwnedRwLockReadGuard<()>> {
+        let ChangeMembers::ReplaceAllVoters(voters) = change else { return None };
+        let turn = Arc::clone(&self.archive_work.changes).read_owned().await;
+        self.wait_for_files(&voters.iter().copied().map(NodeId::new).collect()).await;
+        Some(turn)
     }
 
     /// Returns once a member has acknowledged all entries up to `end`.

@@ -10,6 +10,7 @@ use openraft::raft::{
 use openraft::type_config::alias::SnapshotOf;
 use std::fmt::Debug;
 use thiserror::Error;
+use varve_archive::FileEntry;
 use varve_net::PeerLane;
 use varve_storage::LogId;
 use varve_types::{Index, NodeId, PartitionId, Timestamp};
@@ -42,6 +43,13 @@ pub(crate) enum Request {
     Propose(Bytes),
     /// Heartbeats of many groups: append requests without entries.
     Heartbeats(Vec<(PartitionId, AppendEntriesRequest<Types>)>),
+    /// Asks whether the receiver has synced these archive files. It fetches one that it lacks.
+    HasFiles(Vec<FileEntry>),
+    /// Asks for the bytes of an archive file from this position on.
+    FileChunk {
+        file: FileEntry,
+        position: u64,
+    },
 }
 
 #[derive(Debug)]
@@ -56,6 +64,10 @@ pub(crate) enum Response {
     Proposed(Result<LogId, ProduceError>),
     /// Answers in the order of the request; `None` for a group that did not answer.
     Heartbeats(Vec<Option<AppendAnswer>>),
+    /// The number of files that the receiver has not synced.
+    MissingFiles(u32),
+    /// Empty if the receiver has no intact copy of the file.
+    FileChunk(Bytes),
 }
 
 /// A follower's answer to an append request or a heartbeat.
@@ -87,7 +99,7 @@ impl PeerRequest {
         match self.request {
             // Also an append request that only announces a commit index: it must not overtake those with entries.
             Request::Append(_) | Request::Propose(_) => PeerLane::Data,
-            Request::Snapshot(..) => PeerLane::Snapshot,
+            Request::Snapshot(..) | Request::HasFiles(_) | Request::FileChunk { .. } => PeerLane::Snapshot,
             Request::Vote(_)
             | Request::PreVote(_)
             | Request::Transfer(_)

@@ -5,6 +5,7 @@
 //!   log.
 //! - `read_index` makes reads linearizable.
 //! - `log_store` and `state_machine` implement openraft's storage traits.
+//! - `archive_files` replicates the files of the archive, within the `archive_budget` of the node.
 //! - `membership` changes the members and transfers leadership.
 //! - `peers`, `member_client`, `unanswered`, `messages`, `wire` and `network` are the communication between members.
 //! - `failure_detector` decides when another node has been silent for too long.
@@ -14,6 +15,8 @@
 //!
 //! `docs/raft.md` describes the guarantees.
 
+mod archive_budget;
+mod archive_files;
 mod clocks;
 mod commands;
 mod failure_detector;
@@ -39,6 +42,7 @@ mod unanswered;
 mod wire;
 mod workarounds;
 
+pub(crate) use archive_files::StableVoters;
 pub(crate) use commands::{CommandApplier, CommandSnapshot, Responses};
 pub(crate) use group::RaftGroup;
 pub(crate) use proposer::Proposer;

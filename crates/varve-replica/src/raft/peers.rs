@@ -1,5 +1,6 @@
 //! The consensus groups of a node, and their access to other nodes.
 
+use super::archive_budget::ArchiveBudget;
 use super::clocks::Clocks;
 use super::failure_detector::FailureDetector;
 use super::group::RaftGroup;
@@ -40,6 +41,7 @@ struct Inner {
     /// Incremented by each change of a leader in any group.
     leaderships: watch::Sender<u64>,
     clocks: Clocks,
+    archive_budget: ArchiveBudget,
     /// The entries that all groups have sent to each other node.
     unanswered: Mutex<BTreeMap<NodeId, UnansweredBytes>>,
 }
@@ -57,6 +59,7 @@ impl Peers {
             election_turns: Semaphore::new(ELECTIONS_MAX),
             leaderships: watch::Sender::new(0),
             clocks: Clocks::new(clock),
+            archive_budget: ArchiveBudget::default(),
             unanswered: Mutex::default(),
         }))
     }
@@ -65,6 +68,16 @@ impl Peers {
     #[must_use]
     pub fn node(&self) -> NodeId {
         self.0.node
+    }
+
+    /// Limits the bytes per second that this node reads and writes to compact, fetch and verify archive files. The
+    /// default is [`ARCHIVE_RATE_DEFAULT`](crate::ARCHIVE_RATE_DEFAULT).
+    pub fn set_archive_rate(&self, bytes_per_second: u64) {
+        self.0.archive_budget.set_rate(bytes_per_second);
+    }
+
+    pub(crate) fn archive_budget(&self) -> &ArchiveBudget {
+        &self.0.archive_budget
     }
 
     /// Notifies of every change of a leader in any group of this node.

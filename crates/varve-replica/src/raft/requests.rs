@@ -3,6 +3,7 @@
 use super::commands::CommandSnapshot;
 use super::group::RaftGroup;
 use super::messages::{AppendAnswer, PeerError, Request, Response};
+use super::state_machine::record_archive;
 use super::types::{RaftVote, Types, from_raft, to_raft};
 use super::workarounds::heartbeat_cache::{CacheLookup, NewHeartbeat};
 use super::workarounds::heartbeat_frames::Heartbeat;
@@ -36,9 +37,10 @@ impl RaftGroup {
         if !self.rejoin.accepts_request(&request) {
             return Err(PeerError::NoSuchGroup { partition: self.id() });
         }
-        if self.is_blocked_by_disk() {
+        // A replica whose disk is full still sends its files.
+        if self.is_blocked_by_disk() && !matches!(request, Request::HasFiles(_) | Request::FileChunk { .. }) {
             if let Request::Snapshot(vote, snapshot) = &request {
-                self.delete_trimmed_records(vote, snapshot);
+                self.delete_trimmed_records(vote, snapshot).await;
             }
             // Requests would accumulate in openraft's queue meanwhile.
             return match request {
@@ -83,6 +85,10 @@ impl RaftGroup {
             ),
             Request::ReadIndex => Response::ReadIndex(self.own_read_index().await),
             Request::Propose(command) => Response::Proposed(self.commit_forwarded_command(command).await),
+            Request::HasFiles(files) => Response::MissingFiles(self.count_missing(&files)),
+            Request::FileChunk { file, position } => {
+                Response::FileChunk(self.file_chunk(file, position).await)
+            }
             Request::Heartbeats(_) => {
                 return Err(rejected(&"a heartbeat frame is not addressed to one group"));
             }
@@ -166,9 +172,9 @@ impl RaftGroup {
         self.votes.get(self.id()).is_some_and(|voted| leader.leader_id.term < voted.term.get())
     }
 
-    /// Deletes the records of a data partition that the leader has deleted, according to its snapshot. On a full disk,
-    /// openraft waits for space for a batch, and receives neither the trims after it nor the snapshot.
-    fn delete_trimmed_records(&self, vote: &RaftVote, snapshot: &SnapshotOf<Types, Bytes>) {
+    /// Deletes the records of a data partition that the leader has trimmed or archived, according to its snapshot. On a
+    /// full disk, openraft waits for space for a batch, and receives neither the trims after it nor the snapshot.
+    async fn delete_trimmed_records(&self, vote: &RaftVote, snapshot: &SnapshotOf<Types, Bytes>) {
         // If this replica leads now, other members may still need entries that a former leader has deleted.
         let is_former = self.is_former(vote);
         if self.command_check.is_some() || is_former || !self.is_consistent_snapshot(vote, snapshot) {
@@ -176,8 +182,12 @@ impl RaftGroup {
         }
         let Some(checkpoint) = EndState::decode(snapshot.snapshot.clone()) else { return };
         let Some(applied) = self.applied.borrow().last else { return };
-        let log_start = checkpoint.next_offset.min(self.state().borrow().progress.high_watermark);
-        self.log().set_log_start(log_start);
+        if record_archive(self.log(), self.blocking, &checkpoint).await.is_err() {
+            return;
+        }
+        let tail_start = checkpoint.next_offset.min(self.state().borrow().progress.high_watermark);
+        let log_start = checkpoint.log_start_offset.min(tail_start);
+        self.log().set_tail_start(tail_start);
         self.state().send_modify(|state| {
             state.progress.log_start_offset = state.progress.log_start_offset.max(log_start);
         });

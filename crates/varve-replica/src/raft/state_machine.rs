@@ -1,6 +1,7 @@
 //! openraft's state machine: applies committed entries.
 //!
-//! The state of a data partition is its log, so applying an entry only raises the high watermark. The applied position
+//! The state of a data partition is its log, so applying an entry only raises the high watermark, or changes the log
+//! start or the manifest of the archive. The applied position
 //! need not be durable: a start continues at the position that was saved last, or at the first entry. The snapshot of a
 //! data partition is the state before its first entry; a replica that installs it then receives all existing entries.
 //! The snapshot of a command log is the state of its state machine.
@@ -73,6 +74,8 @@ pub(crate) struct MaintenanceRequests {
     pub(super) snapshots_begun: AtomicU64,
     /// Notified when the applied position should be saved.
     pub(super) save_position: Notify,
+    /// Notified when archive files may have to be fetched or deleted.
+    pub(super) archive: Notify,
 }
 
 /// Entries that were applied, but whose state is not published yet.
@@ -143,6 +146,9 @@ impl ReplicaStateMachine {
             // The last run has ended before it deleted them.
             machine.requests.snapshot.notify_one();
         }
+        if machine.applied.manifest.version() > 0 {
+            machine.requests.archive.notify_one();
+        }
         Ok(machine)
     }
 
@@ -202,11 +208,18 @@ impl ReplicaStateMachine {
             }
         }
         let log_start_before = self.state.borrow().progress.log_start_offset;
+        let version_before = self.applied_watch.borrow().manifest.version();
         self.publish_progress();
-        if self.applied.log_start_offset > log_start_before {
+        let was_trimmed = self.applied.log_start_offset > log_start_before;
+        if was_trimmed {
             self.requests.snapshot.notify_one();
         }
-        if self.unsaved_bytes >= SAVE_INTERVAL_BYTES {
+        let version = self.applied.manifest.version();
+        if version != version_before || (was_trimmed && version > 0) {
+            self.requests.archive.notify_one();
+        }
+        // With an old manifest, the next start could not read the archive before it has heard from a leader.
+        if self.unsaved_bytes >= SAVE_INTERVAL_BYTES || version != version_before {
             self.unsaved_bytes = 0;
             self.requests.save_position.notify_one();
         }
@@ -215,14 +228,17 @@ impl ReplicaStateMachine {
     fn publish_progress(&self) {
         let Some(last) = self.applied.last else { return };
         let next_offset = self.applied.next_offset;
+        let last_stable = self.applied.last_stable_offset();
         let log_start = self.applied.log_start_offset;
         self.log.set_committed(last.index);
-        self.log.set_log_start(log_start);
+        self.log.set_tail_start(log_start);
         self.state.send_modify(|state| {
             state.next_index = state.next_index.max(last.index.next());
             state.progress.high_watermark = state.progress.high_watermark.max(next_offset);
+            state.progress.last_stable_offset = state.progress.last_stable_offset.max(last_stable);
             state.progress.log_start_offset = state.progress.log_start_offset.max(log_start);
         });
+        // After the high watermark: a record that has replaced one in the archive must be readable.
         drop(self.applied_watch.send_replace(self.applied.clone()));
     }
 
@@ -256,26 +272,54 @@ impl ReplicaStateMachine {
         let last = state.last.ok_or_else(|| io::Error::other("the snapshot is of an empty log"))?;
         let log = self.log.clone();
         let found = self.blocking.run(move || log.log_id_at(last.index)).await.map_err(io::Error::other)?;
+        record_archive(&self.log, self.blocking, &state).await?;
         if found != Some(last) {
             reset_log(&self.log, state.clone()).await?;
         }
-        self.applied = starting_from(state);
+        self.log.set_tail_start(state.next_offset);
+        self.applied = without_producers(state);
         Ok(())
     }
 }
 
-/// The applied state of a replica whose first entry follows `checkpoint`. The log start offset is raised to that entry,
-/// because this node does not have the records before it.
-fn starting_from(checkpoint: EndState) -> EndState {
-    let log_start_offset = checkpoint.log_start_offset.max(checkpoint.next_offset);
-    EndState { log_start_offset, producers: Arc::new(ProducerTable::default()), ..checkpoint }
+/// Records on the disk that records before a snapshot may be archived, so that a start does not take them as trimmed.
+/// Must precede the deletion of the segments that the snapshot replaces.
+pub(super) async fn record_archive(
+    log: &PartitionLog,
+    blocking: Blocking,
+    snapshot: &EndState,
+) -> io::Result<()> {
+    if snapshot.log_start_offset >= snapshot.next_offset {
+        return Ok(());
+    }
+    let archive = log.archive();
+    blocking.run(move || archive.create()).await.map_err(io::Error::other)
+}
+
+/// The applied state needs no producers: the log itself tracks them.
+fn without_producers(state: EndState) -> EndState {
+    EndState { producers: Arc::new(ProducerTable::default()), ..state }
+}
+
+/// The state of a replica whose first entry follows `checkpoint`. The entries that have trimmed or archived the records
+/// before it come later in the log. Without an archive, they were trimmed, so the log start offset is raised at once.
+/// With one, reads of these records fail until those entries are applied.
+fn starting_from(log: &PartitionLog, checkpoint: EndState) -> EndState {
+    if log.archive().exists() {
+        return checkpoint;
+    }
+    EndState { log_start_offset: checkpoint.log_start_offset.max(checkpoint.next_offset), ..checkpoint }
 }
 
 /// The applied position at a start: the saved one, or the one before the first entry. Never after the end of the log:
 /// openraft would try to close such a gap by purging.
 fn start_state(log: &PartitionLog) -> io::Result<EndState> {
+    if log.end_state().manifest.version() > 0 {
+        // If the directory was lost, its files are fetched again.
+        log.archive().create().map_err(io::Error::other)?;
+    }
     let first = log.checkpoint_at_first_segment().map_err(io::Error::other)?;
-    let first = starting_from(first);
+    let first = without_producers(starting_from(log, first));
     // The file `snapshot` of a data partition contains the applied position.
     let saved = match log.read_snapshot() {
         Ok(saved) => saved.and_then(EndState::decode),
@@ -383,7 +427,7 @@ impl RaftStateMachine<Types> for ReplicaStateMachine {
                     log.checkpoint_at_first_segment()
                 }
             };
-            let state = self.blocking.run(read).await.map_err(io::Error::other)?;
+            let state = starting_from(&self.log, self.blocking.run(read).await.map_err(io::Error::other)?);
             return if state.last.is_none() { Ok(None) } else { to_snapshot(&state).map(Some) };
         };
         if self.applied.last.is_none() {
@@ -432,7 +476,7 @@ impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
                 let log = log.clone();
                 let state = blocking.run(move || {
                     log.roll_trimmed();
-                    log.checkpoint_after_purge()
+                    log.checkpoint_after_purge().map(|checkpoint| starting_from(&log, checkpoint))
                 });
                 to_snapshot(&state.await.map_err(io::Error::other)?)
             }

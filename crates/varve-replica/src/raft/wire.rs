@@ -16,6 +16,7 @@ use openraft::raft::{
     VoteResponse,
 };
 use openraft::storage::{Snapshot, SnapshotMeta};
+use varve_archive::{FILES_MAX, FileEntry};
 use varve_env::telemetry::TraceContext;
 use varve_storage::{Entry, EntryKind, LogId};
 use varve_types::{Index, NodeId, Offset, PartitionId, Term, Timestamp};
@@ -88,6 +89,16 @@ impl PeerRequest {
                 head.put_u8(8);
                 put_heartbeats(&mut head, heartbeats);
             }
+            Request::HasFiles(files) => {
+                head.put_u8(10);
+                put_count(&mut head, files.len());
+                files.iter().for_each(|file| file.encode(&mut head));
+            }
+            Request::FileChunk { file, position } => {
+                head.put_u8(11);
+                file.encode(&mut head);
+                head.put_u64_le(*position);
+            }
         }
         let mut pieces = vec![head.freeze()];
         pieces.append(&mut bodies);
@@ -126,6 +137,8 @@ impl PeerRequest {
             6 => Request::ReadIndex,
             7 if bytes.len() <= COMMAND_BYTES_MAX => Request::Propose(bytes.split_to(bytes.len())),
             8 => Request::Heartbeats(get_heartbeats(bytes)?),
+            10 => Request::HasFiles(get_files(bytes)?),
+            11 => Request::FileChunk { file: FileEntry::decode(bytes)?, position: get_u64(bytes)? },
             _ => return None,
         };
         bytes.is_empty().then_some((group, Self { request, sent }))
@@ -234,6 +247,15 @@ fn put_response(out: &mut BytesMut, response: &Response) {
                 }
             }
         }
+        Response::MissingFiles(count) => {
+            out.put_u8(8);
+            out.put_u32_le(*count);
+        }
+        Response::FileChunk(chunk) => {
+            out.reserve(1 + chunk.len() + TIME_BYTES);
+            out.put_u8(9);
+            out.put_slice(chunk);
+        }
     }
 }
 
@@ -283,6 +305,11 @@ fn get_heartbeats(bytes: &mut Bytes) -> Option<Vec<(PartitionId, AppendEntriesRe
             .push((group, AppendEntriesRequest { vote, prev_log_id, entries: Vec::new(), leader_commit }));
     }
     Some(heartbeats)
+}
+
+fn get_files(bytes: &mut Bytes) -> Option<Vec<FileEntry>> {
+    let count = get_u32(bytes)? as usize;
+    (count <= FILES_MAX).then(|| (0..count).map(|_| FileEntry::decode(bytes)).collect())?
 }
 
 fn put_count(out: &mut BytesMut, count: usize) {
@@ -377,6 +404,8 @@ fn get_response(kind: u8, bytes: &mut Bytes) -> Option<Response> {
             }
             Response::Heartbeats(answers)
         }
+        8 => Response::MissingFiles(get_u32(bytes)?),
+        9 => Response::FileChunk(bytes.split_to(bytes.len())),
         _ => return None,
     })
 }
@@ -566,8 +595,14 @@ pub(super) fn get_entries(bytes: &mut Bytes) -> Option<Vec<LogEntry>> {
 }
 
 fn entry_kind(number: u8) -> Option<EntryKind> {
-    let kinds =
-        [EntryKind::Blank, EntryKind::Batch, EntryKind::Membership, EntryKind::Command, EntryKind::Trim];
+    let kinds = [
+        EntryKind::Blank,
+        EntryKind::Batch,
+        EntryKind::Membership,
+        EntryKind::Command,
+        EntryKind::Trim,
+        EntryKind::Archive,
+    ];
     kinds.into_iter().find(|kind| *kind as u8 == number)
 }
 

@@ -3,6 +3,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
+mod archive;
 mod cluster;
 mod command_group;
 mod command_log;
@@ -11,6 +12,7 @@ mod damage;
 mod faults;
 mod fixture;
 mod group;
+mod key_search;
 mod many_groups;
 mod producers;
 mod reading;

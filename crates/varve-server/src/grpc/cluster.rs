@@ -17,9 +17,10 @@ use varve_broker::error::invalid;
 use varve_broker::replicas::FollowerLag;
 use varve_broker::topics::{NewTopic, Topic, TopicChange};
 use varve_broker::{
-    Broker, ClusterHealth, NodeReport, PartitionDescription, Principal, Shutdown, UnopenedReplica,
+    ArchiveSummary, Broker, ClusterHealth, NodeReport, PartitionDescription, Principal, Shutdown,
+    UnopenedReplica,
 };
-use varve_controller::{CleanupPolicy, FeatureLevel, SettingsChange, TopicSettings};
+use varve_controller::{CleanupPolicy, DirtyRatio, FeatureLevel, SettingsChange, TopicSettings};
 use varve_storage::{SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN};
 use varve_tls::cert::CommonName;
 use varve_types::{ApiError, NodeId, Offset, RECORD_BYTES_SETTING_MAX, Reason, TopicName};
@@ -236,6 +237,11 @@ impl ClusterService for ClusterApi {
                 segment_bytes: settings.segment_bytes.map(Some),
                 record_bytes_max: settings.record_bytes_max.map(Some),
                 cleanup_policy: settings.cleanup_policy.map(Some),
+                min_compaction_lag_ms: settings.min_compaction_lag_ms.map(Some),
+                max_compaction_lag_ms: settings.max_compaction_lag_ms.map(Some),
+                delete_retention_ms: settings.delete_retention_ms.map(Some),
+                segment_ms: settings.segment_ms.map(Some),
+                min_cleanable_dirty_ratio: settings.min_cleanable_dirty_ratio.map(Some),
                 without_effect: BTreeMap::new(),
             };
             for setting in &request.reset_settings {
@@ -245,6 +251,11 @@ impl ClusterService for ClusterApi {
                     "segment_bytes" => settings.segment_bytes = Some(None),
                     "record_bytes_max" => settings.record_bytes_max = Some(None),
                     "cleanup_policy" => settings.cleanup_policy = Some(None),
+                    "min_compaction_lag_ms" => settings.min_compaction_lag_ms = Some(None),
+                    "max_compaction_lag_ms" => settings.max_compaction_lag_ms = Some(None),
+                    "delete_retention_ms" => settings.delete_retention_ms = Some(None),
+                    "segment_ms" => settings.segment_ms = Some(None),
+                    "min_cleanable_dirty_ratio" => settings.min_cleanable_dirty_ratio = Some(None),
                     _ => return Err(invalid("reset_settings", format!("there is no setting {setting:?}"))),
                 }
             }
@@ -381,6 +392,16 @@ fn topic_settings(settings: Option<v1::TopicSettings>) -> Result<TopicSettings, 
     };
     check("settings.segment_bytes", settings.segment_bytes, SEGMENT_BYTES_MIN, SEGMENT_BYTES_MAX)?;
     check("settings.record_bytes_max", settings.record_bytes_max, 1, RECORD_BYTES_SETTING_MAX as u64)?;
+    // Kafka's protocol has to be able to report them.
+    let ms_max = i64::MAX.unsigned_abs();
+    check("settings.min_compaction_lag_ms", settings.min_compaction_lag_ms, 0, ms_max)?;
+    check("settings.max_compaction_lag_ms", settings.max_compaction_lag_ms, 1, ms_max)?;
+    check("settings.delete_retention_ms", settings.delete_retention_ms, 0, ms_max)?;
+    check("settings.segment_ms", settings.segment_ms, 1, ms_max)?;
+    let dirty_ratio = |ratio| {
+        DirtyRatio::new(ratio)
+            .ok_or_else(|| invalid("settings.min_cleanable_dirty_ratio", format!("use 0 to 1, not {ratio}")))
+    };
     let cleanup_policy = match settings.cleanup_policy.map(v1::CleanupPolicy::try_from) {
         None | Some(Ok(v1::CleanupPolicy::Unspecified)) => None,
         Some(Ok(v1::CleanupPolicy::Delete)) => Some(CleanupPolicy::Delete),
@@ -394,6 +415,11 @@ fn topic_settings(settings: Option<v1::TopicSettings>) -> Result<TopicSettings, 
         segment_bytes: settings.segment_bytes,
         record_bytes_max: settings.record_bytes_max,
         cleanup_policy,
+        min_compaction_lag_ms: settings.min_compaction_lag_ms,
+        max_compaction_lag_ms: settings.max_compaction_lag_ms,
+        delete_retention_ms: settings.delete_retention_ms,
+        segment_ms: settings.segment_ms,
+        min_cleanable_dirty_ratio: settings.min_cleanable_dirty_ratio.map(dirty_ratio).transpose()?,
         without_effect: BTreeMap::new(),
     })
 }
@@ -415,6 +441,11 @@ fn describe(topic: &Topic, partitions: Vec<PartitionDescription>) -> v1::Topic {
         segment_bytes: own.segment_bytes,
         record_bytes_max: own.record_bytes_max,
         cleanup_policy: own.cleanup_policy.map(cleanup_policy_to_proto),
+        min_compaction_lag_ms: own.min_compaction_lag_ms,
+        max_compaction_lag_ms: own.max_compaction_lag_ms,
+        delete_retention_ms: own.delete_retention_ms,
+        segment_ms: own.segment_ms,
+        min_cleanable_dirty_ratio: own.min_cleanable_dirty_ratio.map(DirtyRatio::get),
     };
     let effective = topic.settings;
     let effective_settings = v1::TopicSettings {
@@ -423,6 +454,19 @@ fn describe(topic: &Topic, partitions: Vec<PartitionDescription>) -> v1::Topic {
         segment_bytes: Some(effective.segment_bytes),
         record_bytes_max: Some(effective.record_bytes_max as u64),
         cleanup_policy: Some(cleanup_policy_to_proto(effective.cleanup_policy)),
+        min_compaction_lag_ms: Some(effective.compaction.min_lag_ms),
+        max_compaction_lag_ms: Some(effective.compaction.max_lag_ms).filter(|ms| *ms != u64::MAX),
+        delete_retention_ms: Some(effective.compaction.delete_retention_ms),
+        segment_ms: Some(effective.compaction.segment_ms),
+        min_cleanable_dirty_ratio: Some(effective.compaction.dirty_ratio),
+    };
+    let archive = |archive: ArchiveSummary| {
+        (effective.compacts() || archive.size_bytes > 0).then(|| v1::PartitionArchive {
+            size_bytes: archive.size_bytes,
+            missing_files: u32::try_from(archive.missing_files).unwrap_or(u32::MAX),
+            dirty_bytes: archive.dirty_bytes,
+            pass_percent: archive.pass_percent,
+        })
     };
     let ids = |nodes: Vec<NodeId>| nodes.into_iter().map(NodeId::get).collect();
     let partition = |partition: PartitionDescription| v1::Partition {
@@ -436,6 +480,7 @@ fn describe(topic: &Topic, partitions: Vec<PartitionDescription>) -> v1::Topic {
         high_watermark: partition.size.map(|(_, size)| size.high_watermark.get()),
         size_bytes: partition.size.map(|(_, size)| size.size_bytes),
         seen_by: partition.size.map(|(node, _)| node.get()),
+        archive: partition.size.and_then(|(_, size)| archive(size.archive)),
     };
     v1::Topic {
         name: topic.name.to_string(),

@@ -83,6 +83,7 @@ pub(super) fn fetch_request(request: &v1::ConsumeRequest) -> Result<FetchRequest
         until_time: until_time.map(|time| from_proto_time("bounds.until_time", time)).transpose()?,
         records_max: bounds.max_records,
         bytes_max: bounds.max_bytes,
+        key: request.key.clone(),
     })
 }
 

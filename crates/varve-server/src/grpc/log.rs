@@ -13,8 +13,9 @@ use varve_api::v1;
 use varve_api::v1::log_service_server::LogService;
 use varve_authz::Action;
 use varve_broker::error::invalid;
-use varve_broker::fetch::StreamEvent;
-use varve_broker::{Broker, ClientBudget, RequestContext};
+use varve_broker::fetch::{NewestRecord, NewestRequest, StreamEvent};
+use varve_broker::{Broker, ClientBudget, MemoryPermit, RequestContext};
+use varve_replica::Consistency;
 use varve_types::ApiError;
 
 use super::admission::{MessagePermits, ResponseMemory, budget_of, response_budget_of};
@@ -48,13 +49,35 @@ impl LogApi {
         let fetch = fetch_request(&request)?;
         let mut piece = self.broker.fetch(ctx, &target, &fetch, max_wait, budget).await?;
         let reserved = piece.memory.take();
-        let mut response = Response::new(consume_response(piece));
-        if reserved.is_some() {
-            let memory = ResponseMemory::default();
-            memory.add(reserved);
-            response.extensions_mut().insert(memory);
-        }
-        Ok(response)
+        Ok(response_with_memory(consume_response(piece), reserved))
+    }
+
+    async fn get(
+        &self,
+        ctx: &RequestContext,
+        request: v1::GetRequest,
+        budget: &ClientBudget,
+    ) -> Result<Response<v1::GetResponse>, ApiError> {
+        ctx.authorize(Action::Consume, &request.topic).await?;
+        let consistency = match request.consistency == v1::ReadConsistency::Unspecified as i32 {
+            true => Consistency::Linearizable,
+            false => consistency_from_proto(request.consistency)?,
+        };
+        let v1::GetRequest { topic, key, partition, continuation, .. } = request;
+        let topic = self.broker.topics.get(&topic).await?;
+        let request = NewestRequest { key, partition, consistency, continuation };
+        let empty = v1::GetResponse::default();
+        Ok(match self.broker.newest_record(ctx, &topic, &request, budget).await? {
+            NewestRecord::Found { partition, mut piece } => {
+                let reserved = piece.memory.take();
+                let record = consume_response(piece).records.pop();
+                response_with_memory(v1::GetResponse { record, partition, ..empty }, reserved)
+            }
+            NewestRecord::NotFound => Response::new(empty),
+            NewestRecord::Incomplete(continuation) => {
+                Response::new(v1::GetResponse { continuation, ..empty })
+            }
+        })
     }
 
     async fn consume_stream(
@@ -146,6 +169,13 @@ impl LogService for LogApi {
         Ok(response)
     }
 
+    async fn get(&self, request: Request<v1::GetRequest>) -> Answer<v1::GetResponse> {
+        let ctx = context(&request)?;
+        let budget = response_budget_of(&self.broker.consume_budget, request.extensions());
+        let found = LogApi::get(self, &ctx, request.into_inner(), &budget).await;
+        found.map_err(|error| status(&self.broker, error))
+    }
+
     async fn get_tail(&self, request: Request<v1::GetTailRequest>) -> Answer<v1::GetTailResponse> {
         handle(&self.broker, request, |ctx, request| async move {
             ctx.authorize(Action::Describe, &request.topic).await?;
@@ -175,6 +205,17 @@ impl LogService for LogApi {
         })
         .await
     }
+}
+
+/// A response that keeps the memory of its records until the client has received it.
+fn response_with_memory<T>(message: T, reserved: Option<MemoryPermit>) -> Response<T> {
+    let mut response = Response::new(message);
+    if reserved.is_some() {
+        let memory = ResponseMemory::default();
+        memory.add(reserved);
+        response.extensions_mut().insert(memory);
+    }
+    response
 }
 
 fn produce_stream_response(broker: &Broker, answer: BatchAnswer) -> v1::ProduceStreamResponse {

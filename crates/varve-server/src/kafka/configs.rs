@@ -6,7 +6,7 @@ use varve_authz::{Action, Object};
 use varve_broker::Broker;
 use varve_broker::groups::{CLASSIC_SESSION_TIMEOUT_MS, OFFSET_METADATA_BYTES_MAX};
 use varve_broker::topics::{TopicChange, TopicDefaults};
-use varve_controller::{CleanupPolicy, GROUP_SHARDS, SettingsChange, TopicSettings};
+use varve_controller::{CleanupPolicy, DirtyRatio, GROUP_SHARDS, SettingsChange, TopicSettings};
 use varve_kafka::{
     AlterConfigsRequest, AlterConfigsResource, AlterConfigsResourceResponse, AlterConfigsResponse,
     AlterableConfig, ConfigResource, CreatableTopicConfigs, DescribeAclsRequest, DescribeAclsResponse,
@@ -16,6 +16,7 @@ use varve_kafka::{
     IncrementalAlterConfigsResponse, IncrementalAlterableConfig, ListConfigResourcesRequest,
     ListConfigResourcesResponse,
 };
+use varve_replica::CompactionPolicy;
 use varve_storage::{PartitionConfig, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN};
 use varve_types::{RECORD_BYTES_MAX, RECORD_BYTES_SETTING_MAX};
 
@@ -58,17 +59,21 @@ const RETENTION_BYTES: &str = "retention.bytes";
 const RETENTION_MS: &str = "retention.ms";
 const SEGMENT_BYTES: &str = "segment.bytes";
 const MAX_MESSAGE_BYTES: &str = "max.message.bytes";
+const MIN_COMPACTION_LAG_MS: &str = "min.compaction.lag.ms";
+const MAX_COMPACTION_LAG_MS: &str = "max.compaction.lag.ms";
+const MIN_CLEANABLE_DIRTY_RATIO: &str = "min.cleanable.dirty.ratio";
+const DELETE_RETENTION_MS: &str = "delete.retention.ms";
+const SEGMENT_MS: &str = "segment.ms";
 
 /// How many replicas have to store a batch before it is acknowledged. In Varve it is always a majority.
 const MIN_INSYNC_REPLICAS: &str = "min.insync.replicas";
 
 /// Kafka's other settings of topics, with their defaults. They are kept and returned, but have no effect.
-const WITHOUT_EFFECT: [(&str, Kind, &str); 31] = [
+const WITHOUT_EFFECT: [(&str, Kind, &str); 26] = [
     ("compression.gzip.level", Kind::Number, "-1"),
     ("compression.lz4.level", Kind::Number, "9"),
     ("compression.type", Kind::Text, "producer"),
     ("compression.zstd.level", Kind::Number, "3"),
-    ("delete.retention.ms", Kind::Number, "86400000"),
     ("errors.deadletterqueue.group.enable", Kind::Boolean, "false"),
     ("file.delete.delay.ms", Kind::Number, "60000"),
     ("flush.messages", Kind::Number, "9223372036854775807"),
@@ -78,15 +83,12 @@ const WITHOUT_EFFECT: [(&str, Kind, &str); 31] = [
     ("leader.replication.throttled.replicas", Kind::List, ""),
     ("local.retention.bytes", Kind::Number, "-2"),
     ("local.retention.ms", Kind::Number, "-2"),
-    ("max.compaction.lag.ms", Kind::Number, "9223372036854775807"),
     ("max.decompressed.message.bytes", Kind::Number, "2147483639"),
     ("message.downconversion.enable", Kind::Boolean, "true"),
     ("message.format.version", Kind::Text, "3.0-IV1"),
     ("message.timestamp.after.max.ms", Kind::Number, "3600000"),
     ("message.timestamp.before.max.ms", Kind::Number, "9223372036854775807"),
     ("message.timestamp.difference.max.ms", Kind::Number, "9223372036854775807"),
-    ("min.cleanable.dirty.ratio", Kind::Decimal, "0.5"),
-    ("min.compaction.lag.ms", Kind::Number, "0"),
     ("preallocate", Kind::Boolean, "false"),
     ("remote.copy.lag.bytes", Kind::Number, "-1"),
     ("remote.copy.lag.ms", Kind::Number, "0"),
@@ -94,7 +96,6 @@ const WITHOUT_EFFECT: [(&str, Kind, &str); 31] = [
     ("remote.log.delete.on.disable", Kind::Boolean, "false"),
     ("segment.index.bytes", Kind::Number, "10485760"),
     ("segment.jitter.ms", Kind::Number, "0"),
-    ("segment.ms", Kind::Number, "604800000"),
 ];
 
 /// Settings whose only possible value describes what Varve does.
@@ -105,12 +106,17 @@ const FIXED: [(&str, Kind, &str); 3] = [
 ];
 
 /// The settings that [`TopicSettings`] has fields for, with the names of the server's defaults for them.
-const WITH_EFFECT: [(&str, Kind, &str); 5] = [
+const WITH_EFFECT: [(&str, Kind, &str); 10] = [
     (CLEANUP_POLICY, Kind::List, "log.cleanup.policy"),
+    (DELETE_RETENTION_MS, Kind::Number, "log.cleaner.delete.retention.ms"),
+    (MAX_COMPACTION_LAG_MS, Kind::Number, "log.cleaner.max.compaction.lag.ms"),
     (MAX_MESSAGE_BYTES, Kind::Number, "message.max.bytes"),
+    (MIN_CLEANABLE_DIRTY_RATIO, Kind::Decimal, "log.cleaner.min.cleanable.ratio"),
+    (MIN_COMPACTION_LAG_MS, Kind::Number, "log.cleaner.min.compaction.lag.ms"),
     (RETENTION_BYTES, Kind::Number, "log.retention.bytes"),
     (RETENTION_MS, Kind::Number, "log.retention.ms"),
     (SEGMENT_BYTES, Kind::Number, "log.segment.bytes"),
+    (SEGMENT_MS, Kind::Number, "log.roll.ms"),
 ];
 
 /// A setting as clients see it.
@@ -171,6 +177,17 @@ pub(super) fn set(
     Ok(())
 }
 
+/// Applies a change to the settings of a topic, and checks that they do not contradict each other. The metadata check
+/// that too, but not for requests that only validate.
+pub(super) fn changed(
+    mut settings: TopicSettings,
+    change: &SettingsChange,
+) -> Result<TopicSettings, KafkaError> {
+    settings.change(change);
+    settings.check().map_err(|error| KafkaError::new(ErrorCode::INVALID_CONFIG, error.to_string()))?;
+    Ok(settings)
+}
+
 fn invalid_value(name: &str, expected: &str) -> KafkaError {
     KafkaError::new(ErrorCode::INVALID_CONFIG, format!("{name} must be {expected}"))
 }
@@ -184,6 +201,13 @@ fn set_field(change: &mut SettingsChange, name: &str, value: Option<&str>) -> Re
     let size = |text, min, max| {
         let bytes = u64::try_from(number(text)?).map_err(|_| invalid_value(name, "at least 0"))?;
         Ok::<u64, KafkaError>(bytes.clamp(min, max))
+    };
+    let time = |min_ms: u64| {
+        let parse = |text| {
+            let ms = u64::try_from(number(text)?).ok().filter(|ms| *ms >= min_ms);
+            ms.ok_or_else(|| invalid_value(name, &format!("at least {min_ms}")))
+        };
+        value.map(parse).transpose()
     };
     match name {
         CLEANUP_POLICY => {
@@ -201,6 +225,16 @@ fn set_field(change: &mut SettingsChange, name: &str, value: Option<&str>) -> Re
             let bytes = value.map(|value| size(value, 1, RECORD_BYTES_SETTING_MAX as u64));
             change.record_bytes_max = Some(bytes.transpose()?);
         }
+        MIN_COMPACTION_LAG_MS => change.min_compaction_lag_ms = Some(time(0)?),
+        MAX_COMPACTION_LAG_MS => change.max_compaction_lag_ms = Some(time(1)?),
+        DELETE_RETENTION_MS => change.delete_retention_ms = Some(time(0)?),
+        SEGMENT_MS => change.segment_ms = Some(time(1)?),
+        MIN_CLEANABLE_DIRTY_RATIO => {
+            let invalid = || invalid_value(name, "a number from 0 to 1");
+            let ratio =
+                value.map(|value| value.trim().parse().ok().and_then(DirtyRatio::new).ok_or_else(invalid));
+            change.min_cleanable_dirty_ratio = Some(ratio.transpose()?);
+        }
         _ => {}
     }
     Ok(())
@@ -209,12 +243,18 @@ fn set_field(change: &mut SettingsChange, name: &str, value: Option<&str>) -> Re
 /// The field of a setting as Kafka's text; `None` if it has no field, or the field has no value.
 fn field_text(settings: &TopicSettings, name: &str) -> Option<String> {
     let retention = |limit: u64| if limit == 0 { -1 } else { int64(limit) }.to_string();
+    let time = |ms: u64| int64(ms).to_string();
     match name {
-        CLEANUP_POLICY => settings.cleanup_policy.map(|policy| cleanup_policy_name(policy).to_owned()),
+        CLEANUP_POLICY => settings.cleanup_policy.map(|policy| policy.name().to_owned()),
         RETENTION_BYTES => settings.retention_bytes.map(retention),
         RETENTION_MS => settings.retention_ms.map(retention),
         SEGMENT_BYTES => settings.segment_bytes.map(|bytes| bytes.to_string()),
         MAX_MESSAGE_BYTES => settings.record_bytes_max.map(|bytes| bytes.to_string()),
+        MIN_COMPACTION_LAG_MS => settings.min_compaction_lag_ms.map(time),
+        MAX_COMPACTION_LAG_MS => settings.max_compaction_lag_ms.map(time),
+        DELETE_RETENTION_MS => settings.delete_retention_ms.map(time),
+        SEGMENT_MS => settings.segment_ms.map(time),
+        MIN_CLEANABLE_DIRTY_RATIO => settings.min_cleanable_dirty_ratio.map(|ratio| ratio.get().to_string()),
         _ => None,
     }
 }
@@ -260,16 +300,9 @@ fn parse_cleanup_policy(text: &str) -> Option<CleanupPolicy> {
     }
 }
 
-fn cleanup_policy_name(policy: CleanupPolicy) -> &'static str {
-    match policy {
-        CleanupPolicy::Delete => "delete",
-        CleanupPolicy::Compact => "compact",
-        CleanupPolicy::CompactDelete => "compact,delete",
-    }
-}
-
 /// The server's value for a setting in [`WITH_EFFECT`]. It counts as configured if it is not Varve's default, as in Kafka.
 fn server_default(name: &'static str, kind: Kind, defaults: &TopicDefaults) -> Entry {
+    let compaction = CompactionPolicy::default();
     let text = |retention_bytes: Option<u64>, retention_ms: Option<u64>, segment_bytes, record_bytes_max| {
         let settings = TopicSettings {
             retention_bytes: retention_bytes.or(Some(0)),
@@ -277,6 +310,11 @@ fn server_default(name: &'static str, kind: Kind, defaults: &TopicDefaults) -> E
             segment_bytes: Some(segment_bytes),
             record_bytes_max: Some(record_bytes_max as u64),
             cleanup_policy: Some(CleanupPolicy::default()),
+            min_compaction_lag_ms: Some(compaction.min_lag_ms),
+            max_compaction_lag_ms: Some(compaction.max_lag_ms),
+            min_cleanable_dirty_ratio: DirtyRatio::new(compaction.dirty_ratio),
+            delete_retention_ms: Some(compaction.delete_retention_ms),
+            segment_ms: Some(compaction.segment_ms),
             without_effect: BTreeMap::new(),
         };
         field_text(&settings, name).unwrap_or_default()
@@ -583,6 +621,7 @@ async fn try_alter(
     for (setting, value) in values(present)? {
         set(&mut settings, &setting, value.as_deref(), replication_factor)?;
     }
+    changed(topic.definition.settings.clone(), &settings)?;
     if !validate_only && settings != SettingsChange::default() {
         let change = TopicChange { settings, ..TopicChange::default() };
         call.broker().topics.alter(topic.name.clone(), change).await?;
@@ -656,9 +695,27 @@ mod tests {
         for (name, value) in settings {
             set(&mut change, name, Some(value), 3).map_err(|error| error.code)?;
         }
-        let mut settings = TopicSettings::default();
-        settings.change(&change);
-        Ok(settings)
+        changed(TopicSettings::default(), &change).map_err(|error| error.code)
+    }
+
+    #[test]
+    fn settings_of_compaction_have_the_ranges_of_kafka() {
+        let settings = with(&[(MIN_CLEANABLE_DIRTY_RATIO, "0.01"), (DELETE_RETENTION_MS, "0")]).unwrap();
+        assert_eq!(settings.min_cleanable_dirty_ratio, DirtyRatio::new(0.01));
+        assert_eq!(settings.delete_retention_ms, Some(0));
+        assert!(settings.without_effect.is_empty());
+        let refused: [&[(&str, &str)]; 7] = [
+            &[(MIN_CLEANABLE_DIRTY_RATIO, "1.5")],
+            &[(MIN_CLEANABLE_DIRTY_RATIO, "NaN")],
+            &[(DELETE_RETENTION_MS, "-1")],
+            &[(MIN_COMPACTION_LAG_MS, "-1")],
+            &[(MAX_COMPACTION_LAG_MS, "0")],
+            &[(SEGMENT_MS, "0")],
+            &[(MIN_COMPACTION_LAG_MS, "10"), (MAX_COMPACTION_LAG_MS, "9")],
+        ];
+        for settings in refused {
+            assert_eq!(with(settings), Err(ErrorCode::INVALID_CONFIG), "{settings:?}");
+        }
     }
 
     #[test]
@@ -693,6 +750,7 @@ mod tests {
             (RETENTION_BYTES, "1", "0"),
             (RETENTION_BYTES, "0", "1"),
             (RETENTION_MS, "-1", "0"),
+            (MIN_CLEANABLE_DIRTY_RATIO, "0.3", "0.50"),
             (SEGMENT_BYTES, "1048576", "2147483647"),
             (MAX_MESSAGE_BYTES, "20000000", "10485760"),
             ("message.timestamp.type", "createtime", "CreateTime"),
@@ -714,10 +772,10 @@ mod tests {
 
     #[test]
     fn settings_without_effect_are_kept() {
-        let settings = with(&[("segment.ms", "1000"), (MIN_INSYNC_REPLICAS, "2")]).unwrap();
+        let settings = with(&[("flush.ms", "1000"), (MIN_INSYNC_REPLICAS, "2")]).unwrap();
         assert_eq!(settings.without_effect.len(), 2);
         for (name, value) in [
-            ("segment.ms", "soon"),
+            ("flush.ms", "soon"),
             (MIN_INSYNC_REPLICAS, "3"),
             ("no.such.setting", "1"),
             ("message.timestamp.type", "LogAppendTime"),

@@ -298,6 +298,7 @@ impl PartitionRead {
                 FetchablePartitionResponse {
                     partition_index,
                     high_watermark,
+                    // They are equal, because there are no transactions.
                     last_stable_offset: high_watermark,
                     log_start_offset: int64(piece.log_start_offset.get()),
                     records: piece.batches.into_iter().map(|stored| stored.batch.into_bytes()).collect(),

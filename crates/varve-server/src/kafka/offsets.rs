@@ -5,6 +5,7 @@ use std::sync::Arc;
 use varve_authz::Action;
 use varve_broker::fetch::find_by_create_time;
 use varve_broker::topics::{Replica, TopicPartition};
+use varve_controller::CleanupPolicy;
 use varve_kafka::{
     DeleteRecordsPartition, DeleteRecordsPartitionResult, DeleteRecordsRequest, DeleteRecordsResponse,
     DeleteRecordsTopicResult, EpochEndOffset, ErrorCode, ListOffsetsPartition, ListOffsetsPartitionResponse,
@@ -25,9 +26,13 @@ const EARLIEST_LOCAL: i64 = -4;
 /// The end of what was copied to tiered storage, which Varve does not have.
 const LATEST_TIERED: i64 = -5;
 
+/// The isolation levels of consumers.
+const READ_UNCOMMITTED: i8 = 0;
+const READ_COMMITTED: i8 = 1;
+
 pub(super) async fn list_offsets(call: Call, request: ListOffsetsRequest) -> ListOffsetsResponse {
     let topics = request.topics.into_iter().map(|topic| (topic.name, topic.partitions));
-    let find = |topic, partition| find_offset(&call, topic, partition);
+    let find = |topic, partition| find_offset(&call, topic, partition, request.isolation_level);
     let found = serve_partitions(topics, |partition| partition.partition_index, find).await;
     let topics = found.into_iter().map(|(name, partitions)| ListOffsetsTopicResponse { name, partitions });
     ListOffsetsResponse { topics: topics.collect(), ..Default::default() }
@@ -37,9 +42,10 @@ async fn find_offset(
     call: &Call,
     topic: Arc<str>,
     partition: ListOffsetsPartition,
+    isolation_level: i8,
 ) -> ListOffsetsPartitionResponse {
     let ListOffsetsPartition { partition_index, timestamp, .. } = partition;
-    let found = try_find_offset(call, &topic, partition_index, timestamp).await;
+    let found = try_find_offset(call, &topic, partition_index, timestamp, isolation_level).await;
     let found = found.unwrap_or_else(|error| ListOffsetsPartitionResponse {
         error_code: call.code(&error),
         ..Default::default()
@@ -64,6 +70,7 @@ async fn try_find_offset(
     topic: &str,
     partition: i32,
     timestamp: i64,
+    isolation_level: i8,
 ) -> Result<ListOffsetsPartitionResponse, ApiError> {
     let target = find_partition(call, Action::Describe, topic, partition).await?;
     // Not forwarded: after an error, clients look for the new leader.
@@ -72,8 +79,12 @@ async fn try_find_offset(
     match timestamp {
         LATEST | EARLIEST | EARLIEST_LOCAL => {
             let progress = broker.local_progress(&ctx, &target, Consistency::Linearizable).await?;
-            let is_end = timestamp == LATEST;
-            let offset = if is_end { progress.high_watermark } else { progress.log_start_offset };
+            let offset = match (timestamp, isolation_level) {
+                (LATEST, READ_COMMITTED) => progress.last_stable_offset,
+                (LATEST, _) => progress.high_watermark,
+                // As in Kafka, also if compaction has removed the record at this offset.
+                _ => progress.log_start_offset,
+            };
             let offset = int64(offset.get());
             let leader_epoch = int32(progress.term.get());
             return Ok(ListOffsetsPartitionResponse { offset, leader_epoch, ..Default::default() });
@@ -117,7 +128,7 @@ pub(super) async fn find_epoch_ends(
 /// forever.
 async fn find_epoch_end(call: &Call, topic: Arc<str>, wanted: OffsetForLeaderPartition) -> EpochEndOffset {
     let partition = wanted.partition;
-    match try_find_offset(call, &topic, partition, LATEST).await {
+    match try_find_offset(call, &topic, partition, LATEST, READ_UNCOMMITTED).await {
         Ok(ListOffsetsPartitionResponse { offset: end_offset, leader_epoch, .. }) => {
             EpochEndOffset { partition, leader_epoch, end_offset, ..Default::default() }
         }
@@ -153,6 +164,11 @@ async fn trim_partition(
 /// Deletes the records before an offset; -1 stands for the end of the partition.
 async fn try_trim(call: &Call, topic: &str, partition: i32, before: i64) -> Result<Offset, ApiError> {
     let target = find_partition(call, Action::Trim, topic, partition).await?;
+    // As in Kafka. Varve's own API allows it, so that operators can give up records that no replica has any more.
+    if target.topic.settings.cleanup_policy == CleanupPolicy::Compact {
+        let message = format!("the cleanup policy of topic {topic} does not include delete");
+        return Err(ApiError::new(Reason::ChangeRefused, message));
+    }
     let before = match before {
         -1 => call.broker().tail(&call.ctx, &target, Consistency::Linearizable).await?.high_watermark,
         _ => unsigned(before)

@@ -59,11 +59,10 @@ async fn create_topic(
         number(replication_factor.into(), ErrorCode::INVALID_REPLICATION_FACTOR, "replicas")?;
     let replicas = replication_factor.unwrap_or(call.broker().topics.defaults().replication_factor);
     let mut change = SettingsChange::default();
-    let mut settings = TopicSettings::default();
     for CreatableTopicConfig { name, value } in configs {
         configs::set(&mut change, &name, value.as_deref(), replicas)?;
     }
-    settings.change(&change);
+    let settings = configs::changed(TopicSettings::default(), &change)?;
     let name = TopicName::new(&name).map_err(ApiError::from)?;
     let new = NewTopic { name: name.clone(), partitions, replication_factor, settings };
     if validate_only {

@@ -11,8 +11,9 @@ use varve_broker::{Broker, NodeHealth};
 use varve_env::telemetry::{KeyValue, Metric, Observer, Telemetry, catalogue as c};
 use varve_gossip::MemberStatus;
 use varve_net::{ConnectionStats, MuxLimits, Protocol, RejectReason};
-use varve_replica::Partition;
+use varve_replica::{ArchiveStatus, Partition};
 use varve_storage::Storage;
+use varve_types::NodeId;
 
 use super::SpaceWatch;
 use super::process;
@@ -130,6 +131,7 @@ pub(crate) fn register_broker(telemetry: &Telemetry, broker: &Arc<Broker>, topic
     register_traffic(telemetry, topics.traffic());
     register_topics(telemetry, topics, topics_max);
     register_partitions(telemetry, view, topics);
+    register_compaction(telemetry, broker, topics_max);
     let open_streams = streams.clone();
     telemetry.observe(&c::STREAMS_OPEN, move |report| {
         report(open_streams.producing() as f64, &[KeyValue::new("kind", "produce")]);
@@ -269,6 +271,71 @@ fn register_partitions(telemetry: &Telemetry, view: &ClusterView, topics: &Topic
     observe(&c::PARTITIONS, |health, _| health.partitions);
     let topics = topics.clone();
     telemetry.observe(&c::TOPICS, move |report| report(topics.all().len() as f64, &[]));
+}
+
+fn register_compaction(telemetry: &Telemetry, broker: &Broker, topics_max: usize) {
+    let this = broker.view.this();
+    // All topics count: one whose compaction was switched off keeps its archive.
+    let observe = |metric: &Metric, value: fn(&ArchiveStatus) -> u64| {
+        let topics = broker.topics.clone();
+        telemetry.observe(metric, move |report| {
+            let all = topics.all();
+            let replicas = all.values().flat_map(|topic| topic.open_replicas());
+            report(replicas.map(|(_, replica)| value(&replica.status().archive)).sum::<u64>() as f64, &[]);
+        });
+    };
+    observe(&c::ARCHIVE_SIZE, |archive| archive.size_bytes);
+    observe(&c::ARCHIVE_FILES_MISSING, |archive| archive.missing_files as u64);
+    let topics = broker.topics.clone();
+    telemetry.observe(&c::COMPACTION_DIRTY, move |report| {
+        report(topics.all().values().map(|topic| dirty_bytes(topic, this)).sum::<u64>() as f64, &[]);
+    });
+    let topics = broker.topics.clone();
+    telemetry.observe(&c::TOPIC_COMPACTION_DIRTY, move |report| {
+        for topic in topics.all().values().take(topics_max).filter(|topic| topic.settings.compacts()) {
+            report(dirty_bytes(topic, this) as f64, &[KeyValue::new("topic", topic.name.to_string())]);
+        }
+    });
+    let passes = broker.compaction.clone();
+    telemetry.observe(&c::COMPACTION_PASSES, move |report| {
+        report(passes.completed() as f64, &[KeyValue::new("result", "completed")]);
+        report(passes.interrupted() as f64, &[KeyValue::new("result", "interrupted")]);
+        report(passes.failed() as f64, &[KeyValue::new("result", "failed")]);
+    });
+    let passes = broker.compaction.clone();
+    telemetry.observe(&c::COMPACTION_PROCESSED, move |report| report(passes.bytes_processed() as f64, &[]));
+    let topics = broker.topics.clone();
+    telemetry.observe(&c::COMPACTION_ACTIVE, move |report| {
+        report(f64::from(u8::from(running_pass(&topics, this).is_some())), &[]);
+    });
+    let topics = broker.topics.clone();
+    telemetry.observe(&c::COMPACTION_PROGRESS, move |report| {
+        if let Some((progress, labels)) = running_pass(&topics, this) {
+            report(progress, &labels);
+        }
+    });
+}
+
+/// The archives of the partitions that the node `this` compacts in a topic, with the numbers of the partitions.
+fn compacted_archives(topic: &Topic, this: NodeId) -> impl Iterator<Item = (u32, ArchiveStatus)> {
+    let is_compacted_here =
+        move |replica: &Partition| topic.settings.compacts() && replica.progress().leader == Some(this);
+    let replicas = topic.open_replicas().filter(move |(_, replica)| is_compacted_here(replica));
+    replicas.map(|(partition, replica)| (partition, replica.status().archive))
+}
+
+fn dirty_bytes(topic: &Topic, this: NodeId) -> u64 {
+    compacted_archives(topic, this).map(|(_, archive)| archive.dirty_bytes).sum()
+}
+
+/// The progress and the labels of the pass of compaction that is running. A node runs one at a time.
+fn running_pass(topics: &Topics, this: NodeId) -> Option<(f64, [KeyValue; 2])> {
+    topics.all().values().find_map(|topic| {
+        let (partition, progress) = compacted_archives(topic, this)
+            .find_map(|(partition, archive)| Some((partition, archive.pass_progress?)))?;
+        let name = KeyValue::new("topic", topic.name.to_string());
+        Some((progress, [name, KeyValue::new("partition", i64::from(partition))]))
+    })
 }
 
 fn count_open(topics: &Topics, is_counted: impl Fn(&Partition) -> bool) -> usize {

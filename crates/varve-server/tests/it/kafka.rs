@@ -30,13 +30,13 @@ use varve_types::{Batch, BatchBuilder, Compression, Limits, Timestamp};
 use crate::support::{TOPIC, TestNode, config, env_on, within};
 use crate::test_cluster::until;
 
-struct KafkaClient {
+pub(crate) struct KafkaClient {
     stream: TcpStream,
     correlation_id: i32,
 }
 
 impl KafkaClient {
-    async fn connect(addr: SocketAddr) -> Self {
+    pub(crate) async fn connect(addr: SocketAddr) -> Self {
         Self { stream: TcpStream::connect(addr).await.unwrap(), correlation_id: 0 }
     }
 
@@ -156,7 +156,7 @@ fn fetch(offset: i64, max_wait_ms: i32) -> FetchRequest {
     FetchRequest { max_wait_ms, min_bytes: 1, max_bytes: 1 << 20, topics: vec![topic], ..Default::default() }
 }
 
-async fn read(client: &mut KafkaClient, offset: i64) -> FetchablePartitionResponse {
+pub(crate) async fn read(client: &mut KafkaClient, offset: i64) -> FetchablePartitionResponse {
     client.send(BY_NAME, &fetch(offset, 0)).await;
     client.receive::<FetchRequest>(BY_NAME).await.responses.remove(0).partitions.remove(0)
 }

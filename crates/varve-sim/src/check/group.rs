@@ -65,10 +65,12 @@ pub enum GroupViolation {
     },
 }
 
-/// Checks the owners of a partition whose log ends at `end`, in the order in which they received it. Assumes that
-/// members commit only processed records, and never an older offset.
+/// Checks the owners of a partition, in the order in which they received it. `log[n]` is the final value at offset
+/// `n`, or `None` if compaction has removed the record. Assumes that members commit only processed records, and never an
+/// older offset.
 #[must_use]
-pub fn check_group(owners: &[Ownership], end: u64) -> Vec<GroupViolation> {
+pub fn check_group(owners: &[Ownership], log: &[Option<u64>]) -> Vec<GroupViolation> {
+    let is_removed = |offset| usize::try_from(offset).is_ok_and(|index| log.get(index) == Some(&None));
     let mut violations = Vec::new();
     let mut processed = 0;
     for (number, owner) in owners.iter().enumerate() {
@@ -80,7 +82,7 @@ pub fn check_group(owners: &[Ownership], end: u64) -> Vec<GroupViolation> {
             if found < committed {
                 violations.push(GroupViolation::CommitLost { owner: number, found, committed });
             }
-            if found > processed {
+            if !(processed..found).all(is_removed) {
                 violations.push(GroupViolation::Skipped { owner: number, found, processed });
             }
         }
@@ -94,7 +96,7 @@ pub fn check_group(owners: &[Ownership], end: u64) -> Vec<GroupViolation> {
             }
         }
     }
-    if processed < end {
+    if processed < log.len() as u64 {
         violations.push(GroupViolation::Unprocessed { from: processed });
     }
     violations
@@ -118,17 +120,32 @@ mod tests {
     #[test]
     fn repeated_records_are_no_violation() {
         let owners = [owner(0, 0..10, &[(5, 10)]), owner(20, 5..12, &[(12, 30)])];
-        assert_eq!(check_group(&owners, 12), []);
-        assert_eq!(check_group(&owners, 13), [GroupViolation::Unprocessed { from: 12 }]);
+        assert_eq!(check_group(&owners, &[Some(0); 12]), []);
+        assert_eq!(check_group(&owners, &[Some(0); 13]), [GroupViolation::Unprocessed { from: 12 }]);
+    }
+
+    #[test]
+    fn only_removed_records_may_be_skipped() {
+        let owners = [owner(0, 0..1, &[]), owner(20, 3..4, &[])];
+        assert_eq!(check_group(&owners, &[Some(0), None, None, Some(0)]), []);
+        let skipped = GroupViolation::Skipped { owner: 1, found: 3, processed: 1 };
+        assert_eq!(check_group(&owners, &[Some(0), None, Some(0), Some(0)]), [skipped]);
     }
 
     #[test]
     fn lost_and_unfenced_commits_are_found() {
+        let log = [Some(0); 10];
         let lost = [owner(0, 0..10, &[(5, 10)]), owner(20, 4..10, &[])];
-        assert_eq!(check_group(&lost, 10), [GroupViolation::CommitLost { owner: 1, found: 4, committed: 5 }]);
+        assert_eq!(
+            check_group(&lost, &log),
+            [GroupViolation::CommitLost { owner: 1, found: 4, committed: 5 }]
+        );
         let skipped = [owner(0, 0..3, &[]), owner(20, 4..10, &[])];
-        assert_eq!(check_group(&skipped, 10), [GroupViolation::Skipped { owner: 1, found: 4, processed: 3 }]);
+        assert_eq!(
+            check_group(&skipped, &log),
+            [GroupViolation::Skipped { owner: 1, found: 4, processed: 3 }]
+        );
         let unfenced = [owner(0, 0..10, &[(5, 40)]), owner(20, 0..10, &[(10, 30)])];
-        assert_eq!(check_group(&unfenced, 10), [GroupViolation::UnfencedCommit { owner: 0, successor: 1 }]);
+        assert_eq!(check_group(&unfenced, &log), [GroupViolation::UnfencedCommit { owner: 0, successor: 1 }]);
     }
 }

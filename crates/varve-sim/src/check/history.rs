@@ -53,10 +53,10 @@ pub enum Outcome {
     },
     /// Records were read.
     Read {
-        /// The offset of the first record; ignored if there are no records.
+        /// The offset of the first value; ignored if there are none.
         first_offset: u64,
-        /// The values, at consecutive offsets.
-        values: Vec<u64>,
+        /// The values, at consecutive offsets; `None` where the read has passed an offset without a record.
+        values: Vec<Option<u64>>,
         /// The high watermark in the response.
         high_watermark: u64,
     },

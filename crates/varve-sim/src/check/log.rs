@@ -17,18 +17,42 @@ use varve_types::Offset;
 #[must_use]
 pub fn check(history: &[Event], log_start: Offset, log: &[u64]) -> Vec<Violation> {
     let operations = operations(history);
+    let log: Vec<_> = log.iter().copied().map(Some).collect();
+    let mut violations = check_records(&operations, log_start, &log);
+    violations.extend(gaps(&operations).map(|(read, offset)| Violation::Missing { op: read.op, offset }));
+    violations.sort();
+    violations
+}
+
+/// Checks everything but the gaps in reads. `log` has `None` where the value is unknown.
+pub(super) fn check_records(
+    operations: &[Operation<'_>],
+    log_start: Offset,
+    log: &[Option<u64>],
+) -> Vec<Violation> {
     let mut checker = Checker { log_start, log, violations: Vec::new() };
-    let appends = checker.check_appends(&operations);
+    let appends = checker.check_appends(operations);
     checker.check_log(&appends);
-    checker.check_reads(&operations);
-    checker.check_order(&operations, &appends);
-    checker.violations.sort();
+    checker.check_reads(operations);
+    checker.check_order(operations, &appends);
     checker.violations
+}
+
+/// Each offset that a read has passed without a record, with that read.
+pub(super) fn gaps<'h>(operations: &[Operation<'h>]) -> impl Iterator<Item = (Operation<'h>, Offset)> {
+    operations.iter().flat_map(|operation| {
+        let (first, values) = match operation.outcome {
+            Outcome::Read { first_offset, values, .. } => (*first_offset, values.as_slice()),
+            _ => (0, [].as_slice()),
+        };
+        let gaps = values.iter().zip(first..).filter(|(value, _)| value.is_none());
+        gaps.map(|(_, offset)| (*operation, Offset::new(offset)))
+    })
 }
 
 struct Checker<'a> {
     log_start: Offset,
-    log: &'a [u64],
+    log: &'a [Option<u64>],
     violations: Vec<Violation>,
 }
 
@@ -100,10 +124,13 @@ impl<'a> Checker<'a> {
     }
 
     /// Compares a read with the log.
-    fn check_read(&mut self, op: u64, first: Offset, values: &[u64], high_watermark: Offset) {
+    fn check_read(&mut self, op: u64, first: Offset, values: &[Option<u64>], high_watermark: Offset) {
         let mut offset = first;
         for &value in values {
-            if offset >= self.log_start && self.at(offset) != Some(value) {
+            if let Some(value) = value
+                && offset >= self.log_start
+                && self.at(offset) != Some(value)
+            {
                 self.violations.push(Violation::WrongValue { op, offset, value, found: self.at(offset) });
             }
             offset = offset.next();
@@ -154,13 +181,13 @@ impl<'a> Checker<'a> {
 
     fn at(&self, offset: Offset) -> Option<u64> {
         let index = offset.get().checked_sub(self.log_start.get())?;
-        self.log.get(usize::try_from(index).ok()?).copied()
+        self.log.get(usize::try_from(index).ok()?).copied().flatten()
     }
 
     fn records(&self) -> impl Iterator<Item = (Offset, u64)> + use<'a> {
         let log = self.log;
         let start = self.log_start.get();
-        log.iter().zip(start..).map(|(value, offset)| (Offset::new(offset), *value))
+        log.iter().zip(start..).filter_map(|(value, offset)| Some((Offset::new(offset), (*value)?)))
     }
 }
 

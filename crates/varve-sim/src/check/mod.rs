@@ -8,15 +8,19 @@
 //! that saw one record, append 1, reads that saw two, and so on. An operation must not end before one at an earlier
 //! position has started.
 //!
+//! [`check_compacted`] checks a partition from which compaction removes records.
+//!
 //! [`check_group`] does the same for a consumer group: from what its members read and committed.
 //!
 //! This module must not depend on the system under test. Start reading at [`check`].
 
+mod compaction;
 mod group;
 mod history;
 mod log;
 mod violation;
 
+pub use compaction::{Deletions, Update, check_compacted};
 pub use group::{Commit, GroupViolation, Ownership, check_group};
 pub use history::{Event, Outcome, Request};
 pub use log::check;

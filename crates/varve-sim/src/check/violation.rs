@@ -118,4 +118,36 @@ pub enum Violation {
         /// The offset.
         offset: Offset,
     },
+    /// A read has passed a record that compaction cannot have removed.
+    #[error("read {op} lacks the record at offset {offset}")]
+    Missing {
+        /// The read.
+        op: u64,
+        /// The offset.
+        offset: Offset,
+    },
+    /// A compacted log lacks the newest record of a key.
+    #[error("the log lacks the newest record of key {key}, at offset {offset}")]
+    NewestRemoved {
+        /// The key.
+        key: u64,
+        /// The offset of the record.
+        offset: Offset,
+    },
+    /// A deletion has expired, but an older record of its key is still in the log.
+    #[error("key {key} is removed at offset {offset}, but the log holds its older record at offset {older}")]
+    DeletionUndone {
+        /// The key.
+        key: u64,
+        /// The offset of the newest known record of the key.
+        offset: Offset,
+        /// The offset of the older record.
+        older: Offset,
+    },
+    /// A compacted log has more offsets than appends can have taken.
+    #[error("no append can have had the offset {offset}")]
+    NeverAppended {
+        /// The first offset for which no append is left.
+        offset: Offset,
+    },
 }

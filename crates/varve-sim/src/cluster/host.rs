@@ -164,6 +164,8 @@ impl Host {
         config.discovery = Discovery::Given(Arc::new(membership));
         // Longer than a run: the replicas of a node that is down are never moved to others.
         config.replacement_delay = Duration::from_secs(3600);
+        // Also the interval at which compaction begins its passes.
+        config.retention_interval = Duration::from_millis(400);
         config.drain_timeout = Duration::from_secs(2);
         config
     }

@@ -1,9 +1,12 @@
 //! The journal of a run: the operations of all clients by partition, and all events of the simulation, in
 //! order.
 
+use super::plan::Compaction;
 use super::report::Totals;
+use super::text::{INVALID, update_of};
 use crate::check::{
-    Commit, Event, GroupViolation, Outcome, Ownership, Request, Violation, check, check_group,
+    Commit, Event, GroupViolation, Outcome, Ownership, Request, Violation, check, check_compacted,
+    check_group,
 };
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -130,9 +133,9 @@ impl Journal {
         owners.map(|owner| owner.next_offset).max().unwrap_or_default()
     }
 
-    /// Checks the history of the consumer group in a partition that ends at `end`.
-    pub(super) fn check_group(&self, partition: TopicPartition, end: u64) -> Vec<GroupViolation> {
-        check_group(self.0.borrow().owners.get(&partition).map_or(&[], Vec::as_slice), end)
+    /// Checks the history of the consumer group in a partition against its final log.
+    pub(super) fn check_group(&self, partition: TopicPartition, log: &[Option<u64>]) -> Vec<GroupViolation> {
+        check_group(self.0.borrow().owners.get(&partition).map_or(&[], Vec::as_slice), log)
     }
 
     /// Records a denied attempt of an intruder.
@@ -163,9 +166,21 @@ impl Journal {
     }
 
     /// Checks the history of a partition against its final log.
-    pub(super) fn check_history(&self, partition: TopicPartition, log: &[u64]) -> Vec<Violation> {
+    pub(super) fn check_history(
+        &self,
+        partition: TopicPartition,
+        log: &[Option<u64>],
+        compaction: Option<Compaction>,
+    ) -> Vec<Violation> {
         let state = self.0.borrow();
-        check(state.histories.get(&partition).map_or(&[], Vec::as_slice), Offset::new(0), log)
+        let history = state.histories.get(&partition).map_or([].as_slice(), Vec::as_slice);
+        match compaction {
+            Some(compaction) => check_compacted(history, log, update_of, compaction.deletions()),
+            None => {
+                let log: Vec<u64> = log.iter().map(|value| value.unwrap_or(INVALID)).collect();
+                check(history, Offset::new(0), &log)
+            }
+        }
     }
 
     fn record(&self, partition: TopicPartition, event: Event) {

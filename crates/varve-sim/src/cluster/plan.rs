@@ -1,6 +1,7 @@
 //! The parameters that a seed determines before the run.
 
 use super::journal::TopicPartition;
+use crate::check::Deletions;
 use varve_env::{Entropy, SeededEntropy};
 
 /// One of this many clusters has five nodes; the others have three.
@@ -12,6 +13,12 @@ const GROWS_ONE_IN: u64 = 4;
 /// One of this many seeds uses TLS and a policy.
 const SECURED_EVERY: u64 = 3;
 
+/// In one of this many seeds, the topic with two partitions is compacted instead of the topic with one.
+const COMPACTS_TWO_ONE_IN: u64 = 2;
+
+/// In one of this many seeds, deletions do not expire.
+const KEEPS_DELETIONS_ONE_IN: u64 = 4;
+
 /// A topic of the run.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Topic {
@@ -19,6 +26,31 @@ pub(super) struct Topic {
     pub(super) partitions: u32,
     /// Small, so that a run uses many segments.
     pub(super) segment_bytes: u64,
+    pub(super) compaction: Option<Compaction>,
+}
+
+/// The settings of a compacted topic. The times are short, so that a run has many passes.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Compaction {
+    pub(super) segment_ms: u64,
+    pub(super) dirty_ratio: f64,
+    /// `None` is the default, which is longer than a run and than the errors of its clocks.
+    pub(super) delete_retention_ms: Option<u64>,
+}
+
+impl Compaction {
+    fn of(entropy: &SeededEntropy) -> Self {
+        let deletions_expire = entropy.below(KEEPS_DELETIONS_ONE_IN) > 0;
+        Self {
+            segment_ms: 50 << entropy.below(5),
+            dirty_ratio: if entropy.below(2) == 0 { 0.1 } else { 0.5 },
+            delete_retention_ms: deletions_expire.then(|| 200 << entropy.below(4)),
+        }
+    }
+
+    pub(super) fn deletions(self) -> Deletions {
+        if self.delete_retention_ms.is_some() { Deletions::Expire } else { Deletions::Kept }
+    }
 }
 
 /// The parameters of a run.
@@ -44,13 +76,21 @@ impl Plan {
         let grows = nodes == 3 && entropy.below(GROWS_ONE_IN) == 0;
         let late_nodes = if grows { 1 + usize::try_from(entropy.below(2)).unwrap_or(0) } else { 0 };
         let segment_bytes = varve_storage::SEGMENT_BYTES_MIN.max((16 * 1024) << entropy.below(4));
-        let topics = vec![
-            Topic { name: "events", partitions: 2, segment_bytes },
-            Topic { name: "audit", partitions: 1, segment_bytes },
-        ];
         let is_secured = seed.is_multiple_of(SECURED_EVERY);
         let faults_ms = 8_000 + entropy.below(8_000);
-        Self { nodes, late_nodes, is_secured, topics, faults_ms, latency_ms_max: 1 + entropy.below(8) }
+        let latency_ms_max = 1 + entropy.below(8);
+        let mut topics = vec![
+            Topic { name: "events", partitions: 2, segment_bytes, compaction: None },
+            Topic { name: "audit", partitions: 1, segment_bytes, compaction: None },
+        ];
+        let compacted = if entropy.below(COMPACTS_TWO_ONE_IN) == 0 { &mut topics[0] } else { &mut topics[1] };
+        compacted.compaction = Some(Compaction::of(&entropy));
+        Self { nodes, late_nodes, is_secured, topics, faults_ms, latency_ms_max }
+    }
+
+    /// The settings of a partition's compaction, if it is compacted.
+    pub(super) fn compaction(&self, partition: TopicPartition) -> Option<Compaction> {
+        self.topics.iter().find(|topic| topic.name == partition.topic)?.compaction
     }
 
     pub(super) fn partitions(&self) -> impl Iterator<Item = TopicPartition> + '_ {

@@ -3,16 +3,21 @@
 use super::host::chain;
 use super::journal::TopicPartition;
 use super::load::{Load, probe, read_replica};
+use super::plan;
 use super::security::{HEALTH_CHECKER, TOPIC_CREATOR};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
-use varve_client::unstable::api::v1::{CreateTopicRequest, ReadConsistency, Topic, TopicSettings};
+use varve_client::unstable::api::v1::{
+    CleanupPolicy, CreateTopicRequest, ReadConsistency, Topic, TopicSettings,
+};
 use varve_client::{Client, ClientError};
 
 /// Interval of health checks.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// Interval at which the replicas of a compacted partition are compared.
+const COMPARISON_INTERVAL: Duration = Duration::from_millis(300);
 /// After this time without changes, all groups are idle: their leaders repeat the heartbeats without openraft after 10
 /// election timeouts.
 const IDLE_TIME: Duration = Duration::from_secs(6);
@@ -31,8 +36,8 @@ impl Stage {
     }
 }
 
-/// The final logs, by partition.
-pub(super) type Logs = Rc<RefCell<BTreeMap<TopicPartition, Vec<u64>>>>;
+/// The final logs, by partition: the value at each offset, or `None` in a gap.
+pub(super) type Logs = Rc<RefCell<BTreeMap<TopicPartition, Vec<Option<u64>>>>>;
 
 /// Waits until the cluster is healthy, creates the topics, and waits until all groups are idle.
 pub(super) async fn form_cluster(load: Load, stage: Stage) -> turmoil::Result {
@@ -41,12 +46,11 @@ pub(super) async fn form_cluster(load: Load, stage: Stage) -> turmoil::Result {
     wait_until_healthy(&client, &stage, load.plan.nodes).await;
     for topic in &load.plan.topics {
         stage.set(format!("create topic {}", topic.name));
-        let settings = TopicSettings { segment_bytes: Some(topic.segment_bytes), ..Default::default() };
         let request = CreateTopicRequest {
             name: topic.name.to_owned(),
             partitions: topic.partitions,
             replication_factor: 3,
-            settings: Some(settings),
+            settings: Some(settings_of(topic)),
         };
         client.unstable().create_topic(request).await?;
     }
@@ -54,6 +58,17 @@ pub(super) async fn form_cluster(load: Load, stage: Stage) -> turmoil::Result {
     stage.set("wait until all groups are idle");
     tokio::time::sleep(IDLE_TIME).await;
     Ok(())
+}
+
+fn settings_of(topic: &plan::Topic) -> TopicSettings {
+    let mut settings = TopicSettings { segment_bytes: Some(topic.segment_bytes), ..Default::default() };
+    if let Some(compaction) = topic.compaction {
+        settings.cleanup_policy = Some(CleanupPolicy::Compact.into());
+        settings.segment_ms = Some(compaction.segment_ms);
+        settings.min_cleanable_dirty_ratio = Some(compaction.dirty_ratio);
+        settings.delete_retention_ms = compaction.delete_retention_ms;
+    }
+    settings
 }
 
 /// Waits until the cluster is healthy, appends some records to each partition, and reads all replicas.
@@ -71,7 +86,7 @@ pub(super) async fn recover(load: Load, stage: Stage, logs: Logs) -> turmoil::Re
     }
     for partition in load.plan.partitions() {
         stage.set(format!("read the replicas of {partition:?}"));
-        match read_replicas(&load, &client, partition).await {
+        match read_replicas(&load, &client, &stage, partition).await {
             Ok(log) => {
                 load.stop_reading(partition, log.len() as u64);
                 logs.borrow_mut().insert(partition, log);
@@ -101,31 +116,44 @@ async fn wait_until_healthy(client: &Client, stage: &Stage, nodes: usize) {
     }
 }
 
-/// Reads a partition from all replicas, and checks that they are identical.
+/// Reads a partition from all replicas, and checks that they are identical. Compaction may still remove records, so its
+/// replicas are read until they are.
 async fn read_replicas(
     load: &Load,
     client: &Client,
+    stage: &Stage,
     partition: TopicPartition,
-) -> Result<Vec<u64>, ClientError> {
+) -> Result<Vec<Option<u64>>, ClientError> {
     let tail =
         client.unstable().get_tail(partition.topic, partition.number, ReadConsistency::Linearizable).await?;
-    let topic = client.unstable().describe_topic(partition.topic).await?;
-    let mut first = None;
-    for addr in replicas(client, &topic, partition).await? {
-        let content = read_replica(client, partition, addr.clone(), tail.high_watermark).await?;
-        match &first {
-            None => first = Some(content),
-            Some(first) if *first == content => {}
-            Some(_) => {
-                load.journal.report_violation(format!("the replica of {partition:?} on {addr} differs"))
+    let values = loop {
+        let topic = client.unstable().describe_topic(partition.topic).await?;
+        let mut first = None;
+        let mut different = Vec::new();
+        for addr in replicas(client, &topic, partition).await? {
+            let content = read_replica(client, partition, addr.clone(), tail.high_watermark).await?;
+            match &first {
+                None => first = Some(content),
+                Some(first) if *first == content => {}
+                Some(_) => different.push(addr),
             }
         }
-    }
-    let values = first.unwrap_or_default().values;
+        if !different.is_empty() {
+            let difference =
+                format!("the replicas of {partition:?} on {different:?} differ from the first one");
+            if load.plan.compaction(partition).is_some() {
+                stage.set(difference);
+                tokio::time::sleep(COMPARISON_INTERVAL).await;
+                continue;
+            }
+            load.journal.report_violation(difference);
+        }
+        break first.unwrap_or_default().values;
+    };
     if values.len() as u64 != tail.high_watermark {
-        let count = values.len();
+        let end = values.len();
         load.journal.report_violation(format!(
-            "{partition:?} has {count} records up to offset {}",
+            "the records of {partition:?} end at offset {end} instead of {}",
             tail.high_watermark
         ));
     }

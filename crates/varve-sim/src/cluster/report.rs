@@ -31,6 +31,8 @@ pub struct Totals {
     pub rejected: u64,
     /// Successful reads.
     pub reads: u64,
+    /// Records that compaction has removed from the final logs.
+    pub compacted: u64,
     /// Denied attempts of intruders.
     pub denied: u64,
     /// Killed processes.
@@ -64,6 +66,7 @@ impl Totals {
         self.unknown += other.unknown;
         self.rejected += other.rejected;
         self.reads += other.reads;
+        self.compacted += other.compacted;
         self.denied += other.denied;
         self.crashes += other.crashes;
         self.power_cuts += other.power_cuts;
@@ -77,12 +80,10 @@ impl Totals {
 
 impl fmt::Display for Totals {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { acknowledged, unknown, rejected, reads, denied, .. } = self;
+        let Self { acknowledged, unknown, rejected, reads, compacted, denied, .. } = self;
         let Self { crashes, power_cuts, stops, failed_syncs, partitions, holds, other_faults, .. } = self;
-        write!(
-            f,
-            "{acknowledged} acks ({unknown} unknown, {rejected} rejected), {reads} reads, {denied} intrusions denied, "
-        )?;
+        write!(f, "{acknowledged} acks ({unknown} unknown, {rejected} rejected), {reads} reads, ")?;
+        write!(f, "{compacted} records removed by compaction, {denied} intrusions denied, ")?;
         write!(f, "{crashes} kills, {power_cuts} power cuts, {stops} stops, {failed_syncs} failed syncs, ")?;
         write!(f, "{partitions} partitions, {holds} holds, {other_faults} other faults")
     }

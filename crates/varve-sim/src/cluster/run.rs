@@ -130,15 +130,18 @@ fn wait(world: &mut World, ms_max: u64, stage: &Stage) -> bool {
 fn report(seed: u64, world: &World, plan: &Plan, faults: &Totals, logs: &Logs) -> Report {
     let journal = &world.journal;
     let mut violations = journal.violations();
+    let mut totals = journal.operation_counts();
+    totals.add(faults);
     let logs = logs.borrow();
     for partition in plan.partitions() {
         let Some(log) = logs.get(&partition) else { continue };
+        totals.compacted += log.iter().filter(|value| value.is_none()).count() as u64;
         let name = format!("{}/{}", partition.topic, partition.number);
         let mut found = Vec::new();
-        for violation in journal.check_history(partition, log) {
+        for violation in journal.check_history(partition, log, plan.compaction(partition)) {
             found.push(format!("{name}: {violation}"));
         }
-        for violation in journal.check_group(partition, log.len() as u64) {
+        for violation in journal.check_group(partition, log) {
             found.push(format!("{name}: {violation}"));
         }
         let count = found.len();
@@ -147,8 +150,6 @@ fn report(seed: u64, world: &World, plan: &Plan, faults: &Totals, logs: &Logs) -
             violations.push(format!("{name}: {count} violations in all"));
         }
     }
-    let mut totals = journal.operation_counts();
-    totals.add(faults);
     Report {
         seed,
         is_secured: plan.is_secured,

@@ -79,6 +79,7 @@ fn all_guarantees_hold() {
     assert!(totals.reads > 300 * SEEDS, "{totals:?}");
     assert!(totals.crashes > 0 && totals.power_cuts > 0, "{totals:?}");
     assert!(totals.partitions + totals.holds > 0, "{totals:?}");
+    assert!(totals.compacted > 0, "{totals:?}");
     assert!(totals.denied > 0, "{totals:?}");
 }
 

@@ -7,6 +7,7 @@ use crate::space::Headroom;
 use crate::sparse_index::{IndexPoint, NO_CREATE_TIME};
 use crate::tail_cache::memory_bytes;
 use crate::{AppendError, BODY_BYTES_MAX, Entry, EntryKind};
+use varve_archive::FILE_BYTES_MAX;
 use varve_types::{Batch, Offset, PartitionId};
 
 /// The result of an append.
@@ -41,10 +42,11 @@ impl PartitionLog {
         Ok(appended)
     }
 
-    /// Whether the disk is full: no more than the reserve is free.
+    /// Whether the disk is full for this log: no more than the reserve is free, and the space for one more file if the
+    /// log has an archive.
     #[must_use]
     pub fn is_full(&self) -> bool {
-        self.0.shared.space.is_full()
+        !self.0.shared.space.fits(self.archive_room_bytes() + 1, Headroom::Whole)
     }
 
     /// Whether a leader may accept a batch of this size, after `earlier_bytes` that it has accepted and not appended
@@ -53,7 +55,7 @@ impl PartitionLog {
     #[must_use]
     pub fn has_room_for_batch(&self, bytes: usize, earlier_bytes: usize) -> bool {
         let earlier_bytes = earlier_bytes as u64;
-        self.0.shared.space.fits(earlier_bytes + 1, Headroom::Whole)
+        self.0.shared.space.fits(self.archive_room_bytes() + earlier_bytes + 1, Headroom::Whole)
             && self.has_room(EntryKind::Batch, earlier_bytes + frame_len(bytes))
     }
 
@@ -61,6 +63,14 @@ impl PartitionLog {
     #[must_use]
     pub fn has_room_for_command(&self, bytes: usize) -> bool {
         self.has_room(EntryKind::Command, frame_len(bytes))
+    }
+
+    /// The space that new records must leave for the next archive file. Compaction writes it before it frees any space.
+    fn archive_room_bytes(&self) -> u64 {
+        if !self.0.archive.exists() {
+            return 0;
+        }
+        (self.size_bytes() + self.0.archive.size_bytes()).min(FILE_BYTES_MAX)
     }
 
     /// Whether entries of this kind may use `bytes` of the disk.
@@ -71,8 +81,12 @@ impl PartitionLog {
             EntryKind::Command if self.0.id != PartitionId::CONTROLLER => {
                 space.fits(bytes, Headroom::Quarter)
             }
-            // A start, an election, a trim and a change of the retention need these.
-            EntryKind::Command | EntryKind::Blank | EntryKind::Membership | EntryKind::Trim => true,
+            // A start, an election, a trim, a compaction and a change of the retention need these.
+            EntryKind::Command
+            | EntryKind::Blank
+            | EntryKind::Membership
+            | EntryKind::Trim
+            | EntryKind::Archive => true,
         }
     }
 }
@@ -196,6 +210,9 @@ fn prepare_entry(mut entry: Entry, base_offset: Offset) -> Result<(Entry, Option
     if entry.kind == EntryKind::Trim && entry.trim_offset().is_none() {
         return Err(malformed("its body is not an offset"));
     }
+    if entry.kind == EntryKind::Archive && entry.manifest_change().is_none() {
+        return Err(malformed("its body is not a change of the manifest"));
+    }
     entry.base_offset = base_offset;
     if entry.kind != EntryKind::Batch {
         entry.record_count = 0;
@@ -203,6 +220,9 @@ fn prepare_entry(mut entry: Entry, base_offset: Offset) -> Result<(Entry, Option
     }
     let batch = Batch::from_trusted(std::mem::take(&mut entry.body));
     let batch = batch.map_err(|_| malformed("its body is not a record batch"))?;
+    if batch.check_dense().is_err() {
+        return Err(malformed("its batch has gaps between its offsets"));
+    }
     entry.record_count = batch.record_count();
     if base_offset.checked_add(u64::from(entry.record_count)).is_none() {
         return Err(malformed("its records would exceed the maximum offset"));

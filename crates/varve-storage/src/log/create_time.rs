@@ -6,21 +6,10 @@
 use super::LogInner;
 use super::state::LogState;
 use crate::sparse_index::{ANY_CREATE_TIME, EntryRange, INDEX_INTERVAL_BYTES};
-use crate::{Damage, Entry, EntryKind, ReadError};
+use crate::{Damage, Entry, EntryKind, ReadError, TimestampedOffset};
 use std::cmp::Reverse;
 use std::sync::Arc;
-use varve_types::{BatchError, Limits, Offset, Term, Timestamp};
-
-/// A record that was found by its create time.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct TimestampedOffset {
-    /// The record's offset.
-    pub offset: Offset,
-    /// The record's create time.
-    pub create_time: Timestamp,
-    /// The term of its entry.
-    pub term: Term,
-}
+use varve_types::{BatchError, Limits, Offset, Timestamp};
 
 /// The record that a search looks for.
 #[derive(Clone, Copy, Debug)]
@@ -95,7 +84,7 @@ impl LogInner {
     ) -> Result<Option<TimestampedOffset>, ReadError> {
         let (mut search, segments) = {
             let state = self.lock();
-            let search = Search { wanted, start: state.log_start, end: before, best: None };
+            let search = Search { wanted, start: state.tail_start, end: before, best: None };
             let segments = (0..state.segments.all().len()).map(|place| state.segment_range(place));
             let segments = search.candidates(segments);
             (search, segments)

@@ -1,6 +1,7 @@
 //! [`PartitionLog`]: the log of one partition.
 
 mod append;
+mod archive;
 mod create_time;
 mod read;
 mod recover;
@@ -10,7 +11,7 @@ mod truncate;
 mod writer;
 
 pub use append::Appended;
-pub use create_time::TimestampedOffset;
+pub use archive::{Archive, NewFile};
 pub(crate) use recover::{create_first_segment, read_end_state, recover};
 pub(crate) use state::{LogState, Op};
 
@@ -22,13 +23,16 @@ use crate::{
     AppendError, Damage, EndState, Entry, LogId, OpenError, PartitionConfig, ProducerCheck, ReadError,
     Retention, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, StopReason, TruncateError,
 };
+use archive::ArchiveDir;
 use bytes::Bytes;
 use create_time::Wanted;
+use recover::RecoveredLog;
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use varve_types::{Batch, Index, Offset, PartitionId, ProducerEpoch, ProducerId, Sequence, Timestamp};
+use varve_archive::{BoundedRead, StoredBatch, TimestampedOffset};
+use varve_types::{Index, Offset, PartitionId, ProducerEpoch, ProducerId, Sequence, Timestamp};
 use writer::LogWriter;
 
 /// Called when appended entries are durable, or their durability is unknown after a failure.
@@ -36,47 +40,6 @@ pub type AppendDone = Box<dyn FnOnce(Result<(), AppendError>) + Send>;
 
 /// Called when a truncation or a reset is durable or has failed.
 pub type TruncateDone = Box<dyn FnOnce(Result<(), TruncateError>) + Send>;
-
-/// A batch in the log.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct StoredBatch {
-    /// The id of its entry.
-    pub log_id: LogId,
-    /// When the leader appended it.
-    pub append_time: Timestamp,
-    /// The batch, with its final base offset.
-    pub batch: Batch,
-}
-
-/// The result of a read that never exceeds its limit.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum BoundedRead {
-    /// Whole batches in order; none at the end of the log.
-    Batches(Vec<StoredBatch>),
-    /// The first batch alone exceeds the limit, and was not read. The caller can reserve memory for it, and read again.
-    TooLarge {
-        /// The size of the batch.
-        bytes: usize,
-        /// When the leader appended it.
-        append_time: Timestamp,
-    },
-}
-
-impl BoundedRead {
-    /// The result at the end of the log.
-    pub const EMPTY: Self = Self::Batches(Vec::new());
-
-    /// Applies a limit to batches of which only the first may exceed it.
-    #[must_use]
-    pub fn of(batches: Vec<StoredBatch>, max_bytes: usize) -> Self {
-        match batches.first() {
-            Some(first) if first.batch.size_bytes() > max_bytes => {
-                Self::TooLarge { bytes: first.batch.size_bytes(), append_time: first.append_time }
-            }
-            _ => Self::Batches(batches),
-        }
-    }
-}
 
 /// A segment of a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -102,6 +65,7 @@ pub(crate) struct LogInner {
     writer: Mutex<LogWriter>,
     /// Locked while the owner's snapshot is saved: two saves would write to the same temporary file.
     saving_snapshot: Mutex<()>,
+    archive: ArchiveDir,
 }
 
 impl LogInner {
@@ -116,9 +80,9 @@ impl LogInner {
         config: &PartitionConfig,
         shared: Arc<Shared>,
         queue: Arc<WriterQueue>,
-        state: LogState,
-        writer: LogWriter,
+        recovered: RecoveredLog,
     ) -> Arc<Self> {
+        let RecoveredLog { state, writer, archive } = recovered;
         Arc::new(Self {
             id,
             dir,
@@ -129,6 +93,7 @@ impl LogInner {
             state: Mutex::new(state),
             writer: Mutex::new(writer),
             saving_snapshot: Mutex::default(),
+            archive,
         })
     }
 
@@ -152,9 +117,10 @@ impl LogInner {
         }
     }
 
-    /// Rejects further appends and snapshots. Waits for a snapshot that is being saved, because the log's directory may
-    /// be removed next, and created again.
+    /// Rejects further appends, snapshots and uses of the archive. Waits for a snapshot that is being saved and for a
+    /// change of the archive, because the log's directory may be removed next, and created again.
     pub(crate) fn stop(&self, reason: StopReason) {
+        self.archive.close(&self.shared, self.id);
         let _saving = self.lock_snapshot();
         self.lock().stopped.get_or_insert(reason);
     }
@@ -217,6 +183,12 @@ impl PartitionLog {
         self.0.id
     }
 
+    /// The archive files of the partition on this node.
+    #[must_use]
+    pub fn archive(&self) -> Archive {
+        Archive(Arc::clone(&self.0))
+    }
+
     /// The last entry, durable or not; `None` if there never was one.
     #[must_use]
     pub fn last_log_id(&self) -> Option<LogId> {
@@ -247,14 +219,15 @@ impl PartitionLog {
         self.0.lock().end_state.next_offset
     }
 
-    /// The first offset that can be read. After opening, this is the start of the first segment until the owner calls
-    /// [`PartitionLog::set_log_start`], because the trims in the log may not be committed.
+    /// The first offset that can be read from this log. Earlier records are trimmed, or in the archive. After opening,
+    /// this is the start of the first segment until the owner calls [`PartitionLog::set_tail_start`], because the trims
+    /// and the changes of the manifest in the log may not be committed.
     #[must_use]
-    pub fn log_start_offset(&self) -> Offset {
-        self.0.lock().log_start
+    pub fn tail_start(&self) -> Offset {
+        self.0.lock().tail_start
     }
 
-    /// Size of all segments in bytes.
+    /// Size of all segments in bytes, without the archive.
     #[must_use]
     pub fn size_bytes(&self) -> u64 {
         self.0.lock().segments.size_bytes()
@@ -293,6 +266,12 @@ impl PartitionLog {
     /// expired ones in its segment.
     pub fn set_retention(&self, retention: Retention) {
         self.0.lock().retention = retention;
+    }
+
+    /// See [`PartitionLog::set_retention`].
+    #[must_use]
+    pub fn retention(&self) -> Retention {
+        self.0.lock().retention
     }
 
     /// The state after the last entry, durable or not.
@@ -433,11 +412,11 @@ impl PartitionLog {
         }
     }
 
-    /// Makes records before `new_start` unreadable, without deleting segments: the owner, which may still read entries
-    /// by index, calls [`PartitionLog::purge`] for that. Does not block.
-    pub fn set_log_start(&self, new_start: Offset) {
+    /// Makes records before `new_start` unreadable, because they are trimmed or in the archive. Deletes no segments: the
+    /// owner, which may still read entries by index, calls [`PartitionLog::purge`] for that. Does not block.
+    pub fn set_tail_start(&self, new_start: Offset) {
         let mut state = self.0.lock();
-        state.log_start = state.log_start.max(new_start.min(state.end_state.next_offset));
+        state.tail_start = state.tail_start.max(new_start.min(state.end_state.next_offset));
     }
 
     /// Whether [`PartitionLog::purge`] can delete segments. It may need a call of [`PartitionLog::roll_trimmed`] first.

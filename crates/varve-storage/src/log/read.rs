@@ -1,8 +1,8 @@
 //! Reads from the tail cache and from segments.
 
+use super::LogInner;
 use super::segment_reader::{ReadLimits, ReadRange, SegmentQuery, SegmentRead, SegmentReader, Target};
 use super::state::{LogState, Op};
-use super::{BoundedRead, LogInner, StoredBatch};
 use crate::error::UNREADABLE;
 use crate::frame::{FrameHeader, FrameKind};
 use crate::scan::to_entry;
@@ -13,6 +13,7 @@ use crate::sparse_index::SparseIndex;
 use crate::{Damage, EndState, Entry, EntryKind, FileError, LogId, ReadError, StopReason};
 use bytes::Bytes;
 use std::sync::Arc;
+use varve_archive::{BoundedRead, StoredBatch};
 use varve_env::disk::{Disk, OpenMode};
 use varve_types::{Batch, Index, Offset, Timestamp};
 
@@ -109,8 +110,8 @@ impl LogInner {
         for _ in 0..TRIES_MAX {
             let query = {
                 let state = self.lock();
-                if from < state.log_start {
-                    return Err(ReadError::Trimmed { log_start: state.log_start });
+                if from < state.tail_start {
+                    return Err(ReadError::Trimmed { tail_start: state.tail_start });
                 }
                 if from >= until || from >= state.end_state.next_offset {
                     return Ok(BoundedRead::EMPTY);
@@ -146,25 +147,25 @@ impl LogInner {
         let mut from = Index::new(0);
         // One iteration per segment, from the first that may contain the time. Usually one or two.
         loop {
-            let (query, log_start) = {
+            let (query, tail_start) = {
                 let state = self.lock();
                 let Some(place) = state.place_of_time(time, from) else { return Ok(None) };
                 let index = state.durable_below;
                 // Every batch is too large, so that only its header is read.
                 let limits = ReadLimits { index, offset: Offset::MAX, max_bytes: 0, at_least_one: false };
-                (state.query(place, Target::Time(time), limits), state.log_start)
+                (state.query(place, Target::Time(time), limits), state.tail_start)
             };
             let wanted = |frame: &FrameHeader| {
                 frame.kind == FrameKind::Entry(EntryKind::Batch)
                     && frame.append_time >= time
-                    && frame.next_offset() > log_start
+                    && frame.next_offset() > tail_start
             };
             match self.read_segment(&query, &wanted, &mut Vec::new())? {
                 SegmentRead::Dropped => match self.lock().stopped.clone() {
                     Some(reason) => return Err(ReadError::Stopped(reason)),
                     None => continue,
                 },
-                SegmentRead::TooLarge(frame) => return Ok(Some(frame.base_offset.max(log_start))),
+                SegmentRead::TooLarge(frame) => return Ok(Some(frame.base_offset.max(tail_start))),
                 SegmentRead::EndOfSegment | SegmentRead::LimitReached => {}
             }
             let durable_below = query.limits.index;
@@ -178,9 +179,9 @@ impl LogInner {
                     let found = cached.find(|entry| {
                         entry.kind == EntryKind::Batch
                             && entry.append_time >= time
-                            && entry.next_offset() > state.log_start
+                            && entry.next_offset() > state.tail_start
                     });
-                    return Ok(found.map(|entry| entry.base_offset.max(state.log_start)));
+                    return Ok(found.map(|entry| entry.base_offset.max(state.tail_start)));
                 }
             }
             from = query.slot.next_index.min(durable_below);
@@ -356,7 +357,7 @@ impl LogState {
         until: Offset,
         max_bytes: usize,
     ) -> Option<Vec<StoredBatch>> {
-        if from < self.log_start {
+        if from < self.tail_start {
             return None;
         }
         if from >= until || from >= self.end_state.next_offset {
@@ -369,7 +370,7 @@ impl LogState {
             .filter(|entry| entry.kind == EntryKind::Batch)
             .filter_map(|entry| {
                 let batch = entry.to_batch().ok()?;
-                Some(StoredBatch { log_id: entry.log_id, append_time: entry.append_time, batch })
+                Some(StoredBatch { term: entry.log_id.term, append_time: entry.append_time, batch })
             });
         let mut taken = Vec::new();
         take_bounded(batches, max_bytes, &mut taken, |stored| stored.batch.size_bytes());
@@ -432,8 +433,7 @@ fn to_batches(slot: &Slot, frames: Vec<(FrameHeader, Bytes)>) -> Result<Vec<Stor
             let damage = Damage { last_index: Some(frame.index), ..slot.damage(0, frame.index, reason) };
             return if batches.is_empty() { Err(damage.into()) } else { Ok(batches) };
         };
-        let log_id = LogId::new(frame.term, frame.index);
-        batches.push(StoredBatch { log_id, append_time: frame.append_time, batch });
+        batches.push(StoredBatch { term: frame.term, append_time: frame.append_time, batch });
     }
     Ok(batches)
 }

@@ -1,5 +1,6 @@
 //! Opens a log: reads its directory, recovers its end, and repairs the remains of a crash.
 
+use super::archive::ArchiveDir;
 use super::state::{LogState, PreviousSegment, new_header, new_slot};
 use super::writer::LogWriter;
 use crate::atomic_file::{AtomicFileKind, read_atomic};
@@ -18,7 +19,7 @@ use std::io::IoSlice;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use varve_env::disk::{Disk, DiskFile, OpenMode};
-use varve_types::{Index, PartitionId, Timestamp};
+use varve_types::{Index, Offset, PartitionId, Timestamp};
 
 /// Number of bytes that are rewritten at once.
 const REWRITE_BYTES: u64 = 1024 * 1024;
@@ -37,13 +38,20 @@ pub(crate) fn create_first_segment(
     Ok(())
 }
 
-/// Opens the log in `dir`. Returns its state and the writer of its files. A damaged log does not open.
+/// The parts of a log that was opened.
+pub(crate) struct RecoveredLog {
+    pub(super) state: LogState,
+    pub(super) writer: LogWriter,
+    pub(super) archive: ArchiveDir,
+}
+
+/// Opens the log in `dir`. A damaged log does not open.
 pub(crate) fn recover(
     shared: &Shared,
     dir: &Path,
     partition: PartitionId,
     config: &PartitionConfig,
-) -> Result<(LogState, LogWriter), OpenError> {
+) -> Result<RecoveredLog, OpenError> {
     let disk = shared.salvage_disk();
     let found = read_directory(&disk, dir, partition)?;
     for path in &found.temporaries {
@@ -64,21 +72,28 @@ pub(crate) fn recover(
     if let Some(damage) = recovered.damage.as_ref().or(chain.damage.as_ref()) {
         return Err(OpenError::Damaged(damage.clone()));
     }
-    Recovery { shared, dir, partition, config, next_segment_sequence, chain, recovered }.finish()
+    let mut recovery = Recovery { shared, dir, partition, config, next_segment_sequence, chain, recovered };
+    let (state, writer) = recovery.finish()?;
+    Ok(RecoveredLog { state, writer, archive: ArchiveDir::open(shared, dir)? })
 }
 
-/// The state at the end of the log in `dir`, as far as damage lets it be read. Changes nothing. The log start offset is
-/// at least the first offset in the directory.
+/// The state at the end of the log in `dir`, as far as damage lets it be read. Changes nothing. Without an archive, the
+/// log start offset is at least the first offset of the segments. That offset is returned too.
 pub(crate) fn read_end_state(
     disk: &dyn Disk,
     dir: &Path,
     partition: PartitionId,
-) -> Result<EndState, OpenError> {
-    let chain = Chain::of(read_directory(disk, dir, partition)?, dir)?;
+) -> Result<(EndState, Offset), OpenError> {
+    let found = read_directory(disk, dir, partition)?;
+    let has_archive = found.has_archive;
+    let chain = Chain::of(found, dir)?;
     let config = PartitionConfig::default();
-    let end = RecoveredEnd::read(disk, dir, &chain.kept, &config, OpenMode::Read)?.state;
+    let mut end = RecoveredEnd::read(disk, dir, &chain.kept, &config, OpenMode::Read)?.state;
     let first_offset = chain.kept.first().and_then(|first| first.segment.base_offset()).unwrap_or_default();
-    Ok(EndState { log_start_offset: end.log_start_offset.max(first_offset), ..end })
+    if !has_archive && end.manifest.files().is_empty() {
+        end.log_start_offset = end.log_start_offset.max(first_offset);
+    }
+    Ok((end, first_offset))
 }
 
 /// The end of a log, as recovered from its last segment.
@@ -244,7 +259,7 @@ impl Recovery<'_> {
             sparse_index: self.recovered.sparse_index.clone(),
             durable_below: end_state.next_index().max(segments.last().segment.first_index),
             committed: None,
-            log_start: segments.first().segment.base_offset().unwrap_or_default(),
+            tail_start: segments.first().segment.base_offset().unwrap_or_default(),
             next_segment_sequence: self.next_segment_sequence,
             retention: Retention::default(),
             first_record_time: last_header.map_or(Timestamp::default(), |header| header.last_append_time),

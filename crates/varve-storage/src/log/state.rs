@@ -56,8 +56,8 @@ pub(crate) struct LogState {
     /// The last committed entry; `None` until the owner reports one.
     pub(crate) committed: Option<Index>,
     /// The first offset that can be read: the start of the first segment, or where the owner has moved it since the log
-    /// was opened. Trim entries do not move it, because they may not be committed.
-    pub(crate) log_start: Offset,
+    /// was opened. Entries do not move it, because they may not be committed.
+    pub(crate) tail_start: Offset,
     pub(crate) next_segment_sequence: u64,
     pub(crate) retention: Retention,
     /// The append time of the first record in the last segment. After a start, the highest append time before that
@@ -105,7 +105,7 @@ impl LogState {
 
     /// Whether the last segment has records, and all of them are trimmed.
     pub(crate) fn last_is_trimmed(&self) -> bool {
-        self.last_has_records() && self.log_start >= self.end_state.next_offset
+        self.last_has_records() && self.tail_start >= self.end_state.next_offset
     }
 
     /// Completes the last segment in memory and adds a new one. Returns the operation that creates its file.
@@ -153,7 +153,7 @@ impl LogState {
     pub(crate) fn trimmed_count(&self, end: Index) -> usize {
         let Some(committed) = self.committed else { return 0 };
         let end = end.min(committed.next()).min(self.durable_below);
-        self.segments.count_before(self.log_start, end)
+        self.segments.count_before(self.tail_start, end)
     }
 
     /// The offset up to which retention deletes records: the start of the first segment that is kept. `None` if there
@@ -172,7 +172,7 @@ impl LogState {
             size_bytes = remaining_bytes;
             first_kept += 1;
         }
-        segments[first_kept].segment.base_offset().filter(|point| *point > self.log_start)
+        segments[first_kept].segment.base_offset().filter(|point| *point > self.tail_start)
     }
 }
 

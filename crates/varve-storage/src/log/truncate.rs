@@ -95,7 +95,7 @@ impl LogWriter {
         state.sparse_index = SparseIndex::default();
         state.cache.truncate(removed_from);
         if header.reset {
-            state.log_start = header.base_offset;
+            state.tail_start = header.base_offset;
         }
         state.end_state = end_state;
         state.durable_below = next_index;

@@ -107,7 +107,7 @@ fn entries_can_be_read_before_they_are_durable() {
     assert_eq!(all_entries(&log).len(), 2);
     assert_eq!(log.durable_index(), None);
     let cached = log.try_read_cached(Offset::new(1), Offset::new(2), 1).unwrap();
-    assert_eq!(cached[0].log_id, id(1, 1));
+    assert_eq!((cached[0].term, cached[0].append_time), (id(1, 1).term, time(1)));
     world.run();
     assert!(matches!(take(&ack), Some(Ok(()))));
     assert_eq!(log.durable_index(), Some(Index::new(1)));
@@ -248,11 +248,11 @@ fn trimming_deletes_whole_segments_that_are_committed() {
     let segments = log.segments();
     delete_before(&log, Offset::new(200));
     world.run();
-    assert_eq!(log.log_start_offset(), Offset::new(200));
+    assert_eq!(log.tail_start(), Offset::new(200));
     assert_eq!(log.segments(), segments, "uncommitted entries are not deleted");
     assert!(matches!(
         log.read(Offset::new(199), Offset::MAX, 1),
-        Err(ReadError::Trimmed { log_start }) if log_start == Offset::new(200)
+        Err(ReadError::Trimmed { tail_start }) if tail_start == Offset::new(200)
     ));
     log.set_committed(Index::new(50));
     delete_before(&log, Offset::new(200));
@@ -263,7 +263,7 @@ fn trimming_deletes_whole_segments_that_are_committed() {
     delete_before(&log, Offset::new(300));
     world.run();
     assert_eq!(log.segments().len(), 1, "the last segment is never deleted");
-    assert_eq!(log.log_start_offset(), Offset::new(300));
+    assert_eq!(log.tail_start(), Offset::new(300));
     assert!(matches!(log.entries(Index::new(0), Index::new(9), 9), Err(ReadError::Purged { .. })));
     let before = log.first_index().prev().unwrap();
     assert_eq!(log.log_id_at(before).unwrap(), Some(id(1, before.get())));
@@ -282,11 +282,11 @@ fn the_last_segment_is_completed_once_all_its_records_are_trimmed() {
     let (storage, log) = world.open_log();
     append(&world, &log, (0..3).map(|index| entry(index, 1)).collect());
     log.set_committed(Index::new(2));
-    log.set_log_start(Offset::new(2));
+    log.set_tail_start(Offset::new(2));
     assert!(!log.has_trimmed_segments());
     log.roll_trimmed();
     assert_eq!(log.segments().len(), 1, "a record is left");
-    log.set_log_start(Offset::new(3));
+    log.set_tail_start(Offset::new(3));
     assert!(log.has_trimmed_segments());
     // The new segment may use the whole reserve.
     world.disk.set_free_bytes(Some(100_000));
@@ -306,7 +306,7 @@ fn a_checkpoint_can_be_read_before_the_file_of_its_segment_exists() {
     let (_storage, log) = world.open_log();
     append(&world, &log, vec![entry(0, 1), entry(1, 2)]);
     log.set_committed(Index::new(1));
-    log.set_log_start(Offset::new(3));
+    log.set_tail_start(Offset::new(3));
     let state = log.end_state();
     log.roll();
     assert_eq!(log.checkpoint_after_purge().unwrap(), state, "the writer has not run yet");
@@ -329,9 +329,9 @@ fn a_trim_entry_deletes_nothing_before_it_is_committed() {
     log.set_committed(Index::new(99));
     log.purge(Index::new(99));
     world.run();
-    assert_eq!((log.log_start_offset(), all_batches(&log).len()), (Offset::new(0), 100));
+    assert_eq!((log.tail_start(), all_batches(&log).len()), (Offset::new(0), 100));
     truncate(&world, &log, Some(99)).unwrap();
-    assert_eq!((log.log_start_offset(), all_batches(&log).len()), (Offset::new(0), 100));
+    assert_eq!((log.tail_start(), all_batches(&log).len()), (Offset::new(0), 100));
 }
 
 #[test]
@@ -371,7 +371,7 @@ fn retention_limits_the_age() {
     // delete it.
     let last = segments.last().unwrap().base_offset;
     assert_eq!(log.prepare_trim(Timestamp::new(1_000_000)), Some(last));
-    log.set_log_start(last);
+    log.set_tail_start(last);
     assert_eq!(log.prepare_trim(Timestamp::new(1_000_000)), None);
     world.run();
     assert_eq!(log.prepare_trim(Timestamp::new(1_000_000)), Some(Offset::new(300)));
@@ -399,7 +399,7 @@ fn occasional_records_do_not_delay_retention() {
             delete_before(&log, start);
             world.run();
         }
-        let oldest = log.log_start_offset().get();
+        let oldest = log.tail_start().get();
         // Nothing is deleted early, or more than a quarter of the age late.
         let is_expected = (hour.min(40)..=50).contains(&(hour - oldest));
         assert!(is_expected, "in hour {hour}, the oldest record is of hour {oldest}");
@@ -455,7 +455,7 @@ fn a_trimmed_record_is_not_found_by_its_time_before_it_is_durable() {
     let (_storage, log) = world.open_log();
     submit(&log, vec![entry(0, 1)]).unwrap();
     assert_eq!(log.offset_at_time(time(0)).unwrap(), Some(Offset::new(0)));
-    log.set_log_start(Offset::new(1));
+    log.set_tail_start(Offset::new(1));
     assert_eq!(log.offset_at_time(time(0)).unwrap(), None);
 }
 

@@ -270,7 +270,7 @@ fn unreadable_sectors_are_damage() {
     let error = log.read(Offset::new(0), Offset::MAX, 1).unwrap_err();
     assert!(matches!(&error, ReadError::Damaged(damage) if damage.file == path), "{error}");
     assert!(log.damage().is_some());
-    assert_eq!(log.read(Offset::new(1), Offset::MAX, 1).unwrap()[0].log_id, id(1, 1));
+    assert_eq!(log.read(Offset::new(1), Offset::MAX, 1).unwrap()[0].append_time, time(1));
     world.close(storage, log);
 }
 

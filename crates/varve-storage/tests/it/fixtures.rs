@@ -12,7 +12,7 @@ use varve_env::disk::{CrashMode, Disk, OpenMode};
 use varve_storage::{Entry, EntryKind, ProducerCheck, Severity, verify};
 use varve_types::{BatchBuilder, Compression, Index, Offset, ProducerEpoch, ProducerId, Sequence, Timestamp};
 
-/// All kinds of entries in two segments, with a truncation, votes, an identity and a snapshot.
+/// All kinds of entries in two segments, with a truncation, an archive file, votes, an identity and a snapshot.
 fn history(clean: bool) -> World {
     let mut world = World::new(1);
     let (storage, log) = world.open_log();
@@ -32,6 +32,11 @@ fn history(clean: bool) -> World {
     append(&world, &log, vec![producer(4, 1), command(1, 5, b"a command"), entry(6, 2)]);
     truncate(&world, &log, Some(5)).unwrap();
     append(&world, &log, vec![Entry::trim(id(2, 6), time(6), Offset::new(2)), command(2, 7, b"the last")]);
+    let (file, bytes) = build_file(&log, 0..4, &[0, 3]);
+    let mut new_file = log.archive().new_file().unwrap();
+    new_file.write(&bytes).unwrap();
+    new_file.finish(&file).unwrap();
+    append(&world, &log, vec![Entry::archive(id(2, 8), time(8), &change_to(&file, 1))]);
     storage.set_node_file(Bytes::from_static(b"cluster 7, node 3")).unwrap();
     log.save_snapshot(Bytes::from_static(b"a snapshot")).unwrap();
     for term in [4, 5] {
@@ -116,23 +121,23 @@ fn a_directory_of_format_version_1_opens() {
         let mut worst = Severity::Note;
         let summary =
             verify(&world.env().disk, Path::new(DIR), &mut |finding| worst = worst.max(finding.severity));
-        assert_eq!((summary.unwrap().entries, worst), (8, Severity::Note));
+        assert_eq!((summary.unwrap().entries, worst), (9, Severity::Note));
         let (storage, log) = world.open_log();
         check(&storage, &log);
-        append(&world, &log, vec![Entry { log_id: id(3, 8), ..entry(8, 1) }]);
+        append(&world, &log, vec![Entry { log_id: id(3, 9), ..entry(9, 1) }]);
         world.crash(CrashMode::SyncedOnly, Some(storage), Some(log));
         let (_storage, log) = world.open_log();
-        assert_eq!(all_entries(&log).len(), 9);
+        assert_eq!(all_entries(&log).len(), 10);
     }
 }
 
 fn check(storage: &varve_storage::Storage, log: &varve_storage::PartitionLog) {
-    use EntryKind::{Batch, Blank, Command, Membership, Trim};
+    use EntryKind::{Archive, Batch, Blank, Command, Membership, Trim};
     let entries = all_entries(log);
     let kinds: Vec<_> = entries.iter().map(|entry| entry.kind).collect();
-    assert_eq!(kinds, [Blank, Membership, Batch, Batch, Batch, Command, Trim, Command]);
-    assert_eq!((log.damage(), log.last_log_id()), (None, Some(id(2, 7))));
-    assert_eq!((log.log_start_offset(), log.next_offset()), (Offset::new(0), Offset::new(5)));
+    assert_eq!(kinds, [Blank, Membership, Batch, Batch, Batch, Command, Trim, Command, Archive]);
+    assert_eq!((log.damage(), log.last_log_id()), (None, Some(id(2, 8))));
+    assert_eq!((log.tail_start(), log.next_offset()), (Offset::new(0), Offset::new(5)));
     assert_eq!(all_batches(log), [(0, 3), (3, 1), (4, 1)]);
     let latest = log.max_create_time(Offset::MAX).unwrap().unwrap();
     assert_eq!((latest.offset, latest.create_time), (Offset::new(3), Timestamp::new(5)));
@@ -141,7 +146,9 @@ fn check(storage: &varve_storage::Storage, log: &varve_storage::PartitionLog) {
     let state = log.end_state();
     assert_eq!(state.log_start_offset, Offset::new(2));
     assert_eq!(state.membership.unwrap().body, "1, 2, 3");
-    assert_eq!(state.last_append_time, time(7));
+    assert_eq!(state.last_append_time, time(8));
+    let archived = log.archive().read(&state.manifest, Offset::new(3), Offset::MAX, usize::MAX).unwrap();
+    assert_eq!(archived, log.read_within(Offset::new(3), Offset::new(4), usize::MAX).unwrap());
     let again = log.check_producer(ProducerId::new(9), ProducerEpoch::new(2), Sequence::new(1), 1);
     assert!(matches!(again, ProducerCheck::Duplicate { index, .. } if index == Index::new(4)));
     assert_eq!(storage.node_file().unwrap(), "cluster 7, node 3");

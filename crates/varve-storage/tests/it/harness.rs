@@ -1,9 +1,11 @@
 //! A storage on an in-memory disk, whose writers run only when the test says so.
 
 use bytes::Bytes;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use tokio::runtime::Runtime;
+use varve_archive::{FileEntry, FileWriter, ManifestChange};
 use varve_env::disk::{CrashMode, FaultyDisk};
 use varve_env::{Blocking, Env, SeededEntropy, TaskSpawn};
 use varve_storage::{
@@ -174,7 +176,7 @@ pub(crate) fn roll(world: &World, log: &PartitionLog) {
 
 /// Makes records before an offset unreadable, and deletes segments that only contain earlier, committed entries.
 pub(crate) fn delete_before(log: &PartitionLog, offset: Offset) {
-    log.set_log_start(offset);
+    log.set_tail_start(offset);
     if let Some(last) = log.last_log_id() {
         log.purge(last.index);
     }
@@ -231,7 +233,7 @@ pub(crate) fn all_entries(log: &PartitionLog) -> Vec<Entry> {
 /// Base offsets and record counts of all batches, read in small pieces by offset.
 pub(crate) fn all_batches(log: &PartitionLog) -> Vec<(u64, u32)> {
     let mut batches = Vec::new();
-    let mut next = log.log_start_offset();
+    let mut next = log.tail_start();
     loop {
         let some = log.read(next, Offset::MAX, 4096).unwrap();
         let Some(last) = some.last() else { return batches };
@@ -240,6 +242,24 @@ pub(crate) fn all_batches(log: &PartitionLog) -> Vec<(u64, u32)> {
             some.iter().map(|stored| (stored.batch.base_offset().get(), stored.batch.record_count())),
         );
     }
+}
+
+/// An archive file for a range of the log and its newest manifest, with the batches at the offsets in `kept`.
+pub(crate) fn build_file(log: &PartitionLog, range: Range<u64>, kept: &[u64]) -> (FileEntry, Vec<u8>) {
+    let mut writer = FileWriter::new(PARTITION, log.end_state().manifest.version(), Offset::new(range.start));
+    let mut bytes = Vec::new();
+    for offset in kept {
+        let stored = log.read(Offset::new(*offset), Offset::MAX, 1).unwrap().remove(0);
+        writer.push(&stored, None, &mut bytes).unwrap();
+    }
+    (writer.finish(Offset::new(range.end), &mut bytes).unwrap(), bytes)
+}
+
+/// The change that lists a file, under the membership in this entry.
+pub(crate) fn change_to(file: &FileEntry, membership: u64) -> ManifestChange {
+    let FileEntry { version, start, end, .. } = *file;
+    let membership = Index::new(membership);
+    ManifestChange { version, membership, start, end, clean_end: end, file: Some(*file) }
 }
 
 pub(crate) fn vote(term: u64, node: u64) -> Vote {

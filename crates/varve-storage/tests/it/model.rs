@@ -331,7 +331,7 @@ impl Run {
         let first = self.first();
         assert!(first <= model.committed.map_or(0, |index| index + 1));
         assert_eq!(all_entries(log), model.entries[first..]);
-        assert_eq!(log.log_start_offset().get(), model.log_start);
+        assert_eq!(log.tail_start().get(), model.log_start);
         let batches: Vec<_> = model.entries[first..]
             .iter()
             .filter(|entry| entry.kind == EntryKind::Batch && entry.next_offset().get() > model.log_start)

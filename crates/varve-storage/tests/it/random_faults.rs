@@ -362,7 +362,9 @@ impl Run {
             }
             if expected.kind == EntryKind::Batch {
                 for stored in log.read(expected.base_offset, Offset::MAX, 1).unwrap_or_default() {
-                    let origin = &self.model.entries[stored.log_id.index.get() as usize];
+                    let base_offset = stored.batch.base_offset();
+                    let origin =
+                        self.model.entries.iter().find(|entry| entry.next_offset() > base_offset).unwrap();
                     assert_eq!(stored.batch.as_bytes(), &origin.body, "{} is flipped", path.display());
                 }
             }

@@ -82,7 +82,7 @@ fn readers_never_see_a_reused_file() {
             scope.spawn(move || {
                 while !done.load(Ordering::Acquire) {
                     // From the first offset, near which segments are deleted, or close to it.
-                    let from = log.log_start_offset() + reader * 10;
+                    let from = log.tail_start() + reader * 10;
                     match log.read(from, log.next_offset(), 100_000) {
                         Ok(batches) => {
                             let first = batches.first().map(|stored| stored.batch.base_offset());
@@ -92,7 +92,7 @@ fn readers_never_see_a_reused_file() {
                             );
                             reads.fetch_add(batches.len() as u64, Ordering::Relaxed);
                         }
-                        Err(ReadError::Trimmed { log_start }) => assert!(log_start > from),
+                        Err(ReadError::Trimmed { tail_start }) => assert!(tail_start > from),
                         Err(error) => panic!("{error}"),
                     }
                 }

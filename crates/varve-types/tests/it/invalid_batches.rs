@@ -56,12 +56,39 @@ fn invalid_record_counts_are_rejected() {
     assert_field(counts(0, -1), "record count", 0);
     assert_field(counts(-1, -2), "record count", -1);
     assert_field(counts(i32::MIN, i32::MAX), "record count", i32::MIN.into());
-    assert_field(counts(1, 1), "last offset delta", 1);
+    assert_field(counts(1, 1_000_000), "last offset delta", 1_000_000);
     assert_field(counts(2, 0), "last offset delta", 0);
     assert_eq!(
         counts(1_000_001, 1_000_000),
         Err(BatchError::OverLimit { field: "record count", found: 1_000_001, limit: 1_000_000 })
     );
+}
+
+#[test]
+fn producers_cannot_send_a_batch_with_gaps() {
+    let raw = RawBatch { last_offset_delta: 1, ..RawBatch::one_record() };
+    let batch = decode(&raw).unwrap();
+    let limits = Limits::default();
+    assert_field(batch.check_dense().map(|()| batch.clone()), "last offset delta", 1);
+    assert_field(batch.validate(&limits).map(|()| batch.clone()), "last offset delta", 1);
+    assert_field(Batch::decode_and_repair(batch.into_bytes(), &limits), "last offset delta", 1);
+}
+
+#[test]
+fn offsets_of_a_compacted_batch_must_rise_within_its_range() {
+    let offsets = |deltas: [u8; 2]| {
+        let records = deltas.map(|delta| [12, 0, 0, 2 * delta, 1, 1, 0]).concat();
+        let batch = decode(&RawBatch { last_offset_delta: 4, ..RawBatch::new(0, 2, &records) }).unwrap();
+        let records = batch.records(&Limits::default()).unwrap();
+        records.iter().map(|record| Ok(record?.offset.get())).collect::<Result<Vec<_>, BatchError>>()
+    };
+    let malformed = |record| Err(BatchError::Record { record, fault: RecordFault::OffsetDelta });
+    assert_eq!(offsets([0, 1]), Ok(vec![0, 1]));
+    assert_eq!(offsets([3, 4]), Ok(vec![3, 4]));
+    assert_eq!(offsets([2, 2]), malformed(1));
+    assert_eq!(offsets([2, 1]), malformed(1));
+    assert_eq!(offsets([2, 5]), malformed(1));
+    assert_eq!(offsets([4, 5]), malformed(0));
 }
 
 #[test]

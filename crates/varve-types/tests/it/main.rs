@@ -8,5 +8,6 @@ mod golden;
 mod invalid_batches;
 mod kafka;
 mod raw_batch;
+mod retain;
 mod round_trip;
 mod sample;

@@ -240,3 +240,29 @@ fn the_builder_rejects_invalid_batches() {
     builder.producer(ProducerId::new(1), ProducerEpoch::new(0), Sequence::new(0));
     assert_eq!(builder.build().unwrap().record_count(), 1);
 }
+
+#[test]
+fn records_are_counted_within_a_range_of_offsets() {
+    let mut builder = BatchBuilder::new(Compression::None);
+    for _ in 0..8 {
+        builder.push(Timestamp::new(0), None, None, &[]).unwrap();
+    }
+    let dense = builder.build().unwrap().with_base_offset(Offset::new(10));
+    let compacted = dense.retain(&Limits::default(), |record| [11, 14, 15].contains(&record.offset.get()));
+    let compacted = compacted.unwrap().unwrap();
+    for (from, until, records_max, of_dense, of_compacted) in [
+        (0, 99, 99, (8, 18), (3, 18)),
+        (0, 99, 2, (2, 12), (2, 15)),
+        (12, 99, 2, (2, 14), (2, 18)),
+        (12, 14, 99, (2, 14), (0, 14)),
+        (16, 99, 99, (2, 18), (0, 18)),
+        (0, 5, 99, (0, 5), (0, 5)),
+    ] {
+        let count = |batch: &Batch| {
+            let (count, end) =
+                batch.count_records(Offset::new(from)..Offset::new(until), records_max).unwrap();
+            (count, end.get())
+        };
+        assert_eq!((count(&dense), count(&compacted)), (of_dense, of_compacted), "{from} to {until}");
+    }
+}

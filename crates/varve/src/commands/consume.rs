@@ -20,7 +20,7 @@ use crate::commands::connection::Connection;
 use crate::failure::{Exit, Failure};
 use crate::interrupt::Interrupt;
 use crate::output::{Format, Output, any_format, stdout_closed};
-use crate::text::{human_duration, number_from, parse_duration, plural};
+use crate::text::{EscapedBytes, human_duration, number_from, parse_duration, plural};
 use crate::time::{format_time, now_ms};
 
 /// How long the command waits at least for the leader of a partition before it uses the end that a follower knows.
@@ -33,6 +33,7 @@ Examples:
   varve consume events --from end --follow
   varve consume events --from @2026-11-23T02:00:00Z --until 1h -o jsonl
   varve consume logins --print-key --print-offset
+  varve consume orders --key customer-42
   varve consume orders --group billing        in several terminals, to share the partitions";
 const NOTES: &str = "\
 Without --follow, the command reads one partition after another, each up to its current end. With --follow, it reads all \
@@ -41,6 +42,11 @@ continues with the first record of the new topic. The records of a partition are
 
 With --group, the command joins a consumer group. The group gives each partition to one of its members, and stores the offsets of the \
 records that were printed. A command that joins later continues there, and --from only applies to partitions without an offset.
+
+In a compacted topic, offsets are missing. --from -N begins N offsets before the end, and can then print fewer than N records.
+
+With --key, the servers search for the records: by the index of a compacted topic, and otherwise by a scan. -n counts the records with \
+the key, but --from -N counts all offsets. `varve get` prints the newest value of a key.
 
 On a terminal, control characters and bytes that are not UTF-8 are shown as escapes. Files and pipes get the records unchanged.";
 
@@ -59,8 +65,11 @@ pub(crate) struct ConsumeArgs {
     /// (before the records of the last hour)
     #[arg(long, value_name = "POSITION", value_parser = parse_end)]
     until: Option<EndPosition>,
+    /// Print only the records with this key, which can have the escapes \n \r \t \0 and \xHH
+    #[arg(short, long, value_name = "KEY", allow_hyphen_values = true)]
+    key: Option<EscapedBytes>,
     /// Join this consumer group, and wait for new records at the end
-    #[arg(short, long, value_name = "NAME", conflicts_with_all = ["until", "partition", "clamp"])]
+    #[arg(short, long, value_name = "NAME", conflicts_with_all = ["until", "partition", "clamp", "key"])]
     #[arg(add = completion::groups())]
     group: Option<String>,
     /// Wait for new records at the end
@@ -167,6 +176,7 @@ impl ConsumeRun<'_> {
         }
         let has_end = self.args.until.is_some_and(|until| until != EndPosition::End);
         self.verbosity.status(&match self.args.from {
+            _ if self.args.key.is_some() => "found no record with this key".to_owned(),
             _ if has_end => "there are no records in this range".to_owned(),
             StartPosition::Time(from) => {
                 let from = format_time(from.unix_ms(self.started_ms));
@@ -229,6 +239,9 @@ impl ConsumeRun<'_> {
         let mut builder = builder.from(args.from.read_from(started_ms)).clamp(args.clamp);
         if let Some(partition) = partition {
             builder = builder.partitions([partition]);
+        }
+        if let Some(key) = &args.key {
+            builder = builder.key(key.as_bytes());
         }
         builder = builder.retry_timeout(args.connect.timeout);
         builder = match args.until {

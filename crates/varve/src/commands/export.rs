@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::io::{Write, stderr};
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -13,8 +13,8 @@ use varve_client::ConsumedBatch;
 use varve_env::Env;
 use varve_env::disk::{Disk, SalvageDisk};
 use varve_server::offline::{Metadata, StoredOffsets, TopicSettings, read_metadata};
-use varve_storage::{Entry, EntryKind, Finding, ReadOnlyStorage, Severity, nested_data_dirs};
-use varve_types::{Offset, PartitionId, TopicName};
+use varve_storage::{ArchivePart, Entry, EntryKind, Finding, ReadOnlyStorage, Severity, nested_data_dirs};
+use varve_types::{Batch, Offset, PartitionId, Timestamp, TopicName};
 
 use crate::cli::{Verbosity, topic_name};
 use crate::commands::consume::check_partition;
@@ -32,7 +32,7 @@ Examples:
   varve export /var/lib/varve events -o jsonl | varve produce events --format json";
 const NOTES: &str = "\
 Saves the records of a cluster that cannot continue. The server must be stopped. The command changes nothing in \
-its directory. The records of a partition are in order.
+its directory. The records of a partition are in order. In a compacted topic, their offsets have gaps.
 
 If several servers have a replica of a partition, export the one with the highest TERM, and among these the one with the highest END. It \
 has all committed records that the others have. Records before the offset COMMITTED were committed. Later ones are exported too, because \
@@ -222,22 +222,9 @@ impl<'a> Directory<'a> {
                  {high_watermark} on were committed"
             ));
         }
-        let mut expected = log_start_offset;
         let mut written = Ok(());
-        let mut write = |entry: Entry| {
-            if entry.kind != EntryKind::Batch || entry.next_offset() <= expected {
-                return ControlFlow::Continue(());
-            }
-            // The verification of the file reports a malformed batch.
-            let Ok(batch) = entry.to_batch() else { return ControlFlow::Continue(()) };
-            if entry.base_offset > expected {
-                report_missing(expected, entry.base_offset);
-            }
-            let wanted = entry.base_offset.max(expected)..entry.next_offset();
-            expected = wanted.end;
-            let topic = topic.clone();
-            let append_time = entry.append_time;
-            let batch = ConsumedBatch { topic, partition, append_time, batch, wanted };
+        let mut write = |batch: Batch, append_time: Timestamp, wanted: Range<Offset>| {
+            let batch = ConsumedBatch { topic: topic.clone(), partition, append_time, batch, wanted };
             match renderer.batch(out, &batch) {
                 Ok(Ok(())) => ControlFlow::Continue(()),
                 Ok(Err(_)) => {
@@ -253,7 +240,39 @@ impl<'a> Directory<'a> {
             }
         };
         let mut report_file = |finding: Finding| report_finding(&finding, &self.is_damaged);
-        let read = self.storage.read_entries(id, &mut write, &mut report_file);
+        // All records before this offset were printed, or reported as missing.
+        let mut expected = log_start_offset;
+        let mut write_part = |part: ArchivePart| match part {
+            ArchivePart::Batch(stored, wanted) => {
+                expected = wanted.end;
+                write(stored.batch, stored.append_time, wanted)
+            }
+            ArchivePart::Missing(missing) => {
+                expected = missing.end;
+                report_missing(missing.start, missing.end);
+                ControlFlow::Continue(())
+            }
+        };
+        match self.storage.read_archive(id, &mut write_part, &mut report_file) {
+            Ok(ControlFlow::Continue(tail_start)) => expected = tail_start,
+            Ok(ControlFlow::Break(())) => return written,
+            Err(error) => report(&error.to_string()),
+        }
+        // Unlike the archive, the tail has no gaps.
+        let mut write_entry = |entry: Entry| {
+            if entry.kind != EntryKind::Batch || entry.next_offset() <= expected {
+                return ControlFlow::Continue(());
+            }
+            // The verification of the file reports a malformed batch.
+            let Ok(batch) = entry.to_batch() else { return ControlFlow::Continue(()) };
+            if entry.base_offset > expected {
+                report_missing(expected, entry.base_offset);
+            }
+            let wanted = entry.base_offset.max(expected)..entry.next_offset();
+            expected = wanted.end;
+            write(batch, entry.append_time, wanted)
+        };
+        let read = self.storage.read_entries(id, &mut write_entry, &mut report_file);
         written?;
         if let Err(error) = read {
             report(&error.to_string());
@@ -355,13 +374,22 @@ fn write_tables(out: &mut Output, rows: &[TopicRow<'_>]) -> Result<(), Failure> 
 
 /// The flags with which `varve topic create` creates a topic with these settings.
 fn setting_flags(settings: &TopicSettings) -> String {
+    let time = |flag: &str, ms: Option<u64>| {
+        ms.map(|ms| format!("--{flag} {}", human_duration(Duration::from_millis(ms))))
+    };
     let flags = [
         settings.retention_bytes.map(|bytes| format!("--retention-bytes {bytes}")),
-        settings
-            .retention_ms
-            .map(|ms| format!("--retention-age {}", human_duration(Duration::from_millis(ms)))),
+        time("retention-age", settings.retention_ms),
         settings.segment_bytes.map(|bytes| format!("--segment-bytes {bytes}")),
         settings.record_bytes_max.map(|bytes| format!("--record-bytes-max {bytes}")),
+        settings.cleanup_policy.map(|policy| format!("--cleanup-policy {}", policy.name())),
+        time("min-compaction-lag", settings.min_compaction_lag_ms),
+        time("max-compaction-lag", settings.max_compaction_lag_ms),
+        settings
+            .min_cleanable_dirty_ratio
+            .map(|ratio| format!("--min-cleanable-dirty-ratio {}", ratio.get())),
+        time("delete-retention", settings.delete_retention_ms),
+        time("segment-age", settings.segment_ms),
     ];
     flags.into_iter().flatten().collect::<Vec<_>>().join(" ")
 }

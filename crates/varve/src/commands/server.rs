@@ -113,7 +113,8 @@ fn blocking_threads_max(open_files_max: Option<u64>) -> usize {
 }
 
 /// Divides the limit of open files: half for connections, up to a quarter of them pending, and an eighth each for data
-/// files that are read and written. The rest is for short-lived files, gossip, and connections to other nodes.
+/// files that are read and written. Archive files take another sixteenth. The rest is for short-lived files, gossip, and
+/// connections to other nodes.
 fn divide_open_files(config: &mut NodeConfig, open_files_max: Option<u64>) {
     let Some(files_max) = open_files_max.and_then(|files| usize::try_from(files).ok()) else { return };
     let storage = &mut config.storage;
@@ -237,6 +238,8 @@ fn node_config(config: &ServerConfig) -> Result<NodeConfig, Failure> {
         retention_bytes: limit(topics.retention_bytes),
         retention_ms: limit(age_ms),
         segment_bytes: topics.segment_bytes,
+        compaction_memory_bytes: node.compaction_memory,
+        compaction_rate_bytes: node.compaction_rate,
         group_retention: if group_retention.is_zero() { Duration::MAX } else { group_retention },
         record_bytes_max: usize::try_from(topics.record_bytes_max).unwrap_or(usize::MAX),
         ops_addr: addresses.ops_addr,

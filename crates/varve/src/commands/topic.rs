@@ -8,9 +8,10 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use futures::{StreamExt, stream};
 use tokio::time::{Instant, sleep};
-use varve_api::v1::{AlterTopicRequest, CreateTopicRequest, Topic, TopicSettings};
+use varve_api::v1::{AlterTopicRequest, CleanupPolicy, CreateTopicRequest, Topic, TopicSettings};
 use varve_client::{Client, ClientError, ReadFrom};
 use varve_console::display::position::{EndPosition, parse_end};
+use varve_console::display::topics::parse_cleanup_policy;
 use varve_types::{Reason, Timestamp, TopicName, meta};
 
 use self::describe::{TopicDescription, TopicRow};
@@ -22,7 +23,7 @@ use crate::config::settings::REPLICATION_FACTOR_MAX;
 use crate::failure::{Exit, Failure};
 use crate::output::Column::{Number, State, Text};
 use crate::output::{Format, Output, any_format, is_interactive, one_line, print_error, table_json_or_jsonl};
-use crate::text::{number_from, number_in, parse_bytes, parse_ms, plural};
+use crate::text::{number_from, number_in, parse_bytes, parse_ms, parse_ratio, plural};
 use crate::time::{format_time, now_ms};
 
 /// Interval between two checks for leaders of a new topic.
@@ -31,7 +32,8 @@ const LEADER_PROGRESS_TIMEOUT: Duration = Duration::from_secs(5);
 
 const CREATE_EXAMPLES: &str = "\
 Examples:
-  varve topic create events --partitions 4 --replication-factor 3 --retention-age 7d";
+  varve topic create events --partitions 4 --replication-factor 3 --retention-age 7d
+  varve topic create users --cleanup-policy compact";
 const ALTER_EXAMPLES: &str = "\
 Examples:
   varve topic alter events --retention-bytes 10GiB
@@ -418,17 +420,47 @@ struct TopicSettingArgs {
     /// Maximum size of a record (key, value and headers); at most 8188KiB
     #[arg(long, value_name = "SIZE", value_parser = or_default(parse_bytes))]
     record_bytes_max: Option<Setting>,
+    /// Treatment of old records: delete (by age and size; the default), compact (keep the newest record of each key), or
+    /// compact,delete
+    #[arg(long, value_name = "POLICY", value_parser = or_default(parse_cleanup_policy))]
+    cleanup_policy: Option<Setting<CleanupPolicy>>,
+    /// Age below which records are not compacted [default: 0]
+    #[arg(long, value_name = "TIME", value_parser = or_default(parse_ms))]
+    min_compaction_lag: Option<Setting>,
+    /// Age at which records are due for compaction, whatever the dirty ratio [default: no limit]
+    #[arg(long, value_name = "TIME", value_parser = or_default(parse_ms))]
+    max_compaction_lag: Option<Setting>,
+    /// Share of a partition that has to be uncompacted before compaction starts, 0 to 1 [default: 0.5]
+    #[arg(long, value_name = "RATIO", value_parser = or_default(parse_ratio))]
+    min_cleanable_dirty_ratio: Option<Setting<f64>>,
+    /// Time that a deletion (a record without a value) stays readable after it was compacted [default: 1d]
+    #[arg(long, value_name = "TIME", value_parser = or_default(parse_ms))]
+    delete_retention: Option<Setting>,
+    /// Age at which records can be compacted although their segment is not complete [default: 1m]
+    #[arg(long, value_name = "TIME", value_parser = or_default(parse_ms))]
+    segment_age: Option<Setting>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Setting {
+enum Setting<T = u64> {
     /// That of the server.
     Default,
-    Value(u64),
+    Value(T),
+}
+
+impl<T> Setting<T> {
+    fn value(self) -> Option<T> {
+        match self {
+            Self::Value(value) => Some(value),
+            Self::Default => None,
+        }
+    }
 }
 
 /// Returns a parser for a value, or the word `default`.
-fn or_default(parse: fn(&str) -> Result<u64, String>) -> impl Fn(&str) -> Result<Setting, String> + Clone {
+fn or_default<T>(
+    parse: fn(&str) -> Result<T, String>,
+) -> impl Fn(&str) -> Result<Setting<T>, String> + Clone {
     move |text: &str| match text {
         "default" => Ok(Setting::Default),
         _ => parse(text).map(Setting::Value),
@@ -442,28 +474,36 @@ impl TopicSettingArgs {
 
     /// The settings with a value.
     fn to_proto(&self) -> TopicSettings {
-        let value = |setting: Option<Setting>| match setting {
-            Some(Setting::Value(value)) => Some(value),
-            Some(Setting::Default) | None => None,
-        };
+        let value = |setting: Option<Setting>| setting.and_then(Setting::value);
         TopicSettings {
             retention_bytes: value(self.retention_bytes),
             retention_ms: value(self.retention_age),
             segment_bytes: value(self.segment_bytes),
             record_bytes_max: value(self.record_bytes_max),
-            cleanup_policy: None,
+            cleanup_policy: self.cleanup_policy.and_then(Setting::value).map(Into::into),
+            min_compaction_lag_ms: value(self.min_compaction_lag),
+            max_compaction_lag_ms: value(self.max_compaction_lag),
+            min_cleanable_dirty_ratio: self.min_cleanable_dirty_ratio.and_then(Setting::value),
+            delete_retention_ms: value(self.delete_retention),
+            segment_ms: value(self.segment_age),
         }
     }
 
     /// The settings with the value `default`, by the names of their fields in [`TopicSettings`].
     fn reset(&self) -> Vec<String> {
         let settings = [
-            ("retention_bytes", self.retention_bytes),
-            ("retention_ms", self.retention_age),
-            ("segment_bytes", self.segment_bytes),
-            ("record_bytes_max", self.record_bytes_max),
+            ("retention_bytes", self.retention_bytes == Some(Setting::Default)),
+            ("retention_ms", self.retention_age == Some(Setting::Default)),
+            ("segment_bytes", self.segment_bytes == Some(Setting::Default)),
+            ("record_bytes_max", self.record_bytes_max == Some(Setting::Default)),
+            ("cleanup_policy", self.cleanup_policy == Some(Setting::Default)),
+            ("min_compaction_lag_ms", self.min_compaction_lag == Some(Setting::Default)),
+            ("max_compaction_lag_ms", self.max_compaction_lag == Some(Setting::Default)),
+            ("min_cleanable_dirty_ratio", self.min_cleanable_dirty_ratio == Some(Setting::Default)),
+            ("delete_retention_ms", self.delete_retention == Some(Setting::Default)),
+            ("segment_ms", self.segment_age == Some(Setting::Default)),
         ];
-        let reset = settings.into_iter().filter(|(_, setting)| *setting == Some(Setting::Default));
+        let reset = settings.into_iter().filter(|(_, is_default)| *is_default);
         reset.map(|(field, _)| field.to_owned()).collect()
     }
 }

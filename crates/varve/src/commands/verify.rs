@@ -47,6 +47,7 @@ struct FindingJson {
 struct SummaryJson {
     partitions: u64,
     segments: u64,
+    archive_files: u64,
     entries: u64,
     records: u64,
     bytes: u64,
@@ -154,6 +155,7 @@ impl SummaryJson {
         summaries.fold(Self::default(), |total, summary| Self {
             partitions: total.partitions + summary.partitions,
             segments: total.segments + summary.segments,
+            archive_files: total.archive_files + summary.archive_files,
             entries: total.entries + summary.entries,
             records: total.records + summary.records,
             bytes: total.bytes + summary.bytes,
@@ -163,9 +165,13 @@ impl SummaryJson {
 }
 
 fn print_summary(dir: &Path, summary: &Summary) {
+    let archive_files = match summary.archive_files {
+        0 => String::new(),
+        count => format!("{} archive files, ", human_count(count)),
+    };
     let _ = writeln!(
         stderr(),
-        "checked {}: {} partitions, {} segments, {} records ({})",
+        "checked {}: {} partitions, {} segments, {archive_files}{} records ({})",
         dir.display(),
         human_count(summary.partitions),
         human_count(summary.segments),

@@ -14,7 +14,7 @@ use clap::{Arg, ArgAction, Args, Command, ValueEnum};
 use varve_tls::TlsVersion;
 use varve_tls::cert::NodeName;
 
-use crate::text::{number_from, number_in, parse_bytes, parse_duration};
+use crate::text::{number_from, number_in, parse_bytes, parse_duration, parse_ratio};
 
 /// Port for gossip if `bind-addr` has none.
 pub(crate) const GOSSIP_PORT: u16 = 8401;
@@ -67,6 +67,13 @@ pub(crate) struct NodeSettings {
     /// their own
     #[arg(long, value_name = "N", default_value = "auto", value_parser = worker_threads)]
     pub(crate) worker_threads: WorkerThreads,
+    /// Memory for the keys of the partition that is being compacted, 1MiB to 4GiB. A partition with more keys is read
+    /// several times
+    #[arg(long, value_name = "SIZE", default_value = "16MiB", value_parser = parse_bytes)]
+    pub(crate) compaction_memory: u64,
+    /// Bytes per second for compaction, and for copying and verifying its files; at least 1MiB
+    #[arg(long, value_name = "SIZE", default_value = "64MiB", value_parser = parse_bytes)]
+    pub(crate) compaction_rate: u64,
 }
 
 /// Addresses on which the node listens, and at which others reach it.
@@ -224,7 +231,7 @@ pub(crate) struct ObservabilitySettings {
     #[arg(long, value_name = "TIME", default_value = "15s", value_parser = at_least(OTLP_INTERVAL_MIN))]
     pub(crate) otlp_interval: Duration,
     /// Share of requests that start a new trace, 0 to 1. Traces that a client has started are always continued
-    #[arg(long, value_name = "RATIO", default_value = "0", value_parser = trace_ratio)]
+    #[arg(long, value_name = "RATIO", default_value = "0", value_parser = parse_ratio)]
     pub(crate) trace_ratio: f64,
     /// Append each trace span to this file, one JSON object per line
     #[arg(long, value_name = "FILE")]
@@ -399,11 +406,6 @@ fn at_least(min: Duration) -> impl Fn(&str) -> Result<Duration, String> + Clone 
         duration if duration < min => Err(format!("use at least {}s", min.as_secs())),
         duration => Ok(duration),
     }
-}
-
-fn trace_ratio(text: &str) -> Result<f64, String> {
-    let ratio = text.parse().ok().filter(|ratio| (0.0..=1.0).contains(ratio));
-    ratio.ok_or_else(|| "use a number from 0 to 1".into())
 }
 
 #[cfg(test)]

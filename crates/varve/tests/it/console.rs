@@ -81,7 +81,7 @@ fn a_key_is_found_in_any_partition() {
     while let Some((_, rest)) = answer.split_once("data-search=\"") {
         answer = console.get(&rest.split('"').next().unwrap().replace("&amp;", "&"));
     }
-    assert!(answer.contains("3 records found, among 6 records searched"), "{answer}");
+    assert!(answer.contains("3 records found.") && answer.contains("--key k"), "{answer}");
 }
 
 #[test]

@@ -46,6 +46,29 @@ fn produced_records_can_be_consumed() {
 }
 
 #[test]
+fn records_are_found_by_key() {
+    let server = Server::temporary();
+    server.run(&["topic", "create", "users", "--partitions", "3"]).ok();
+    server.produce(&["users", "-P", "1", "-K", ":"], b"ada:1\nbob:2\nada:3\n\xff:4\n");
+    server.produce(&["users", "-P", "1", "--format", "json"], br#"{"key": "bob", "value": null}"#);
+    assert_eq!(server.run(&["get", "users", "ada"]).ok().text(), "3\n");
+    assert_eq!(server.run(&["get", "users", r"\xff"]).ok().text(), "4\n");
+    let json = server.run(&["get", "users", "ada", "-o", "json"]).ok().json();
+    assert!(json["partition"] == 1 && json["offset"] == 2 && json["value"] == "3", "{json}");
+    server.run(&["get", "users", "bob"]).fails(5, "key bob was deleted from topic users at ");
+    server.run(&["get", "users", "eve"]).fails(5, "topic users has no record with key eve");
+    server.run(&["get", "users", "ada", "-P", "0"]).fails(5, "partition 0 of topic users has no record");
+
+    assert_eq!(server.run(&["consume", "users", "--key", "ada"]).ok().text(), "1\n3\n");
+    assert_eq!(
+        server.run(&["consume", "users", "--key", "ada", "--follow", "-n", "2"]).ok().text(),
+        "1\n3\n"
+    );
+    let none = server.run(&["consume", "users", "--key", "eve"]).ok();
+    assert_eq!((none.text(), none.stderr.as_str()), ("", "found no record with this key\n"));
+}
+
+#[test]
 fn unusual_input_is_explained() {
     let server = Server::temporary();
     server.run(&["topic", "create", "events"]).ok();

@@ -194,8 +194,9 @@ fn one_produce_is_one_trace_from_the_client_to_the_followers_disk() {
     dev.stop();
 }
 
-/// Metrics that exist only while there is a problem or a backlog.
-const OPTIONAL_METRICS: [&str; 5] = [
+/// Metrics that exist only while there is a problem, a backlog or a pass of compaction.
+const OPTIONAL_METRICS: [&str; 6] = [
+    "varve.compaction.progress",
     "varve.disk.time_to_full",
     "varve.replica.lag",
     "varve.replica.lag.duration",
@@ -215,6 +216,7 @@ fn a_scrape_has_exactly_the_documented_metrics() {
     dev.run(&["consume", "events", "--from", "start", "-n", "1"]).ok();
     // Leaves a record that the group has not read.
     dev.run(&["consume", "events", "--group", "readers", "--from", "start", "-n", "1"]).ok();
+    dev.run(&["topic", "create", "users", "--cleanup-policy", "compact"]).ok();
     // Causes an error, an access decision and a denial.
     dev.run(&["topic", "describe", "nothing"]).fails(5, "nothing");
     let reference: BTreeSet<String> =

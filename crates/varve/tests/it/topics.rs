@@ -46,6 +46,25 @@ fn topics_are_created_altered_and_deleted() {
 }
 
 #[test]
+fn compacted_topic_shows_its_settings_and_its_archive() {
+    let server = Server::temporary();
+    server
+        .run(&["topic", "create", "users", "--cleanup-policy", "compact", "--min-compaction-lag", "1h"])
+        .ok();
+    server.run(&["topic", "alter", "users", "--min-cleanable-dirty-ratio", "0.3"]).ok();
+    let refused = server.run(&["topic", "alter", "users", "--max-compaction-lag", "1m"]);
+    assert!(refused.stderr.contains("at least the minimum compaction lag"), "{}", refused.stderr);
+    let described = server.run(&["topic", "describe", "users", "-o", "json"]).ok().json();
+    assert_eq!(described["settings"]["min_cleanable_dirty_ratio"], 0.3);
+    assert_eq!(described["effective_settings"]["delete_retention_ms"], 86_400_000);
+    assert_eq!(described["partitions"][0]["archive"]["size_bytes"], 0);
+    assert!(server.run(&["topic", "describe", "users"]).ok().text().contains("UNCOMPACTED"));
+
+    server.run(&["topic", "alter", "users", "--cleanup-policy", "default"]).ok();
+    assert!(!server.run(&["topic", "describe", "users"]).ok().text().contains("UNCOMPACTED"));
+}
+
+#[test]
 fn wide_list_shows_sizes_and_states() {
     let server = Server::temporary();
     server.run(&["topic", "create", "events", "--partitions", "2"]).ok();

@@ -27,7 +27,7 @@ type Record struct {
 	// Payload; may be empty. At most the server's record limit (1 MiB unless
 	// configured), else RECORD_TOO_LARGE.
 	Value []byte `protobuf:"bytes,1,opt,name=value,proto3" json:"value,omitempty"`
-	// Place in the log, dense from 0; set by the server.
+	// Offset in the log, set by the server. Only compaction leaves gaps.
 	Offset uint64 `protobuf:"varint,2,opt,name=offset,proto3" json:"offset,omitempty"`
 	// Raft term the record was appended in; set by the server.
 	Term uint64 `protobuf:"varint,3,opt,name=term,proto3" json:"term,omitempty"`

@@ -16,6 +16,7 @@ import (
 var franzChecks = map[string]func(context.Context){
 	"check_produce_with_each_compression":        franzCompression,
 	"check_group_resumes_at_its_offsets":         franzGroup,
+	"check_compacted_topic_is_read_to_its_end":   franzCompaction,
 	"check_administration":                       franzAdministration,
 	"check_transaction_commits_or_is_refused":    franzTransaction,
 	"check_errors_of_unknown_topics_and_offsets": franzErrors,
@@ -82,6 +83,59 @@ func franzGroup(ctx context.Context) {
 	}
 	lag := must(admin.Lag(ctx, group))
 	expect("lag", 0, lag[group].Lag.Total())
+}
+
+// Compaction leaves gaps at the start, in the middle and at the end of compressed batches.
+func franzCompaction(ctx context.Context) {
+	topic := fresh("franz-go")
+	must(kadm.NewClient(franzClient()).CreateTopic(ctx, 1, -1, map[string]*string{
+		"cleanup.policy":            kadm.StringPtr("compact"),
+		"segment.ms":                kadm.StringPtr("100"),
+		"min.cleanable.dirty.ratio": kadm.StringPtr("0.01"),
+	}, topic))
+	describe := func(record *kgo.Record) string {
+		return fmt.Sprintf("%d %s %s %t", record.Offset, record.Key, record.Value, record.Value == nil)
+	}
+	var written []*kgo.Record
+	var producer *kgo.Client
+	codecs := []kgo.CompressionCodec{
+		kgo.NoCompression(), kgo.GzipCompression(), kgo.SnappyCompression(), kgo.Lz4Compression(), kgo.ZstdCompression(),
+	}
+	for round, codec := range codecs {
+		var records []*kgo.Record
+		for number, value := range numbers(0, 99) {
+			records = append(records, kgo.KeyStringRecord(fmt.Sprint(round, "-", number%10), "some text "+value))
+		}
+		records = append(records, &kgo.Record{Key: []byte(fmt.Sprint(round, "-", 5))}, kgo.KeyStringRecord("shared", "x"))
+		producer = franzClient(kgo.DefaultProduceTopic(topic), kgo.ProducerBatchCompression(codec))
+		check(producer.ProduceSync(ctx, records...).FirstErr())
+		written = append(written, records...)
+	}
+	var wanted []string
+	for index, record := range written {
+		hasSameKey := func(later *kgo.Record) bool { return slices.Equal(later.Key, record.Key) }
+		if !slices.ContainsFunc(written[index+1:], hasSameKey) {
+			wanted = append(wanted, describe(record))
+		}
+	}
+	eventually(ctx, "only the newest record of each key is left", func() bool {
+		time.Sleep(500 * time.Millisecond)
+		// Kafka needs a later record to complete a segment.
+		check(producer.ProduceSync(ctx, kgo.KeyStringRecord("end", "x")).FirstErr())
+		reader := franzClient(kgo.ConsumeTopics(topic))
+		defer reader.Close()
+		var got []string
+		for {
+			fetches := reader.PollFetches(ctx)
+			check(fetches.Err())
+			for _, record := range fetches.Records() {
+				if string(record.Key) == "end" {
+					return slices.Equal(wanted, got)
+				}
+				got = append(got, describe(record))
+			}
+		}
+	})
 }
 
 func franzAdministration(ctx context.Context) {

@@ -4,6 +4,7 @@ import java.util.ArrayList;
 import java.util.Collection;
 import java.util.Collections;
 import java.util.HashMap;
+import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Locale;
 import java.util.Map;
@@ -16,6 +17,7 @@ import java.util.UUID;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.Future;
 import java.util.concurrent.TimeUnit;
+import java.util.concurrent.atomic.AtomicLong;
 import java.util.function.BooleanSupplier;
 import java.util.regex.Pattern;
 import org.apache.kafka.clients.admin.Admin;
@@ -34,6 +36,7 @@ import org.apache.kafka.clients.consumer.OffsetOutOfRangeException;
 import org.apache.kafka.clients.producer.KafkaProducer;
 import org.apache.kafka.clients.producer.ProducerRecord;
 import org.apache.kafka.clients.producer.RecordMetadata;
+import org.apache.kafka.common.InvalidRecordException;
 import org.apache.kafka.common.KafkaException;
 import org.apache.kafka.common.TopicPartition;
 import org.apache.kafka.common.config.ConfigResource;
@@ -48,7 +51,9 @@ import org.apache.kafka.common.serialization.StringSerializer;
 import org.apache.kafka.streams.KafkaStreams;
 import org.apache.kafka.streams.StreamsBuilder;
 import org.apache.kafka.streams.kstream.Grouped;
+import org.apache.kafka.streams.kstream.Materialized;
 import org.apache.kafka.streams.kstream.Produced;
+import org.apache.kafka.streams.processor.StateRestoreListener;
 
 /** Checks with Kafka's Java client and with Kafka Streams. Arguments: the file with the client configuration, a check. */
 public final class Checks {
@@ -63,6 +68,7 @@ public final class Checks {
         Map.entry("check_read_by_offset_and_time", Checks::readByOffsetAndTime),
         Map.entry("check_offset_out_of_range", Checks::offsetOutOfRange),
         Map.entry("check_unknown_topic", Checks::unknownTopic),
+        Map.entry("check_compacted_topic_is_read_to_its_end", Checks::compactedTopic),
         Map.entry("check_classic_group_hands_over", () -> groupHandsOver("classic")),
         Map.entry("check_consumer_group_hands_over", () -> groupHandsOver("consumer")),
         Map.entry("check_classic_group_resumes_at_its_offsets", () -> groupResumes("classic")),
@@ -74,10 +80,13 @@ public final class Checks {
         Map.entry("check_topic_administration", Checks::topicAdministration),
         Map.entry("check_group_administration", Checks::groupAdministration),
         Map.entry("check_transaction_commits_or_is_refused", Checks::transaction),
-        Map.entry("check_streams_word_count", Checks::streamsWordCount));
+        Map.entry("check_streams_word_count", Checks::streamsWordCount),
+        Map.entry("check_streams_restores_from_a_compacted_changelog", Checks::streamsRestore));
 
     private static final Properties CONFIG = new Properties();
     private static final List<String> CODECS = List.of("none", "gzip", "snappy", "lz4", "zstd");
+    private static final Map<String, String> COMPACT_SOON =
+        Map.of("cleanup.policy", "compact", "segment.ms", "100", "min.cleanable.dirty.ratio", "0.01");
     private static Admin admin;
 
     public static void main(String[] arguments) throws Exception {
@@ -176,6 +185,40 @@ public final class Checks {
         expectError(UnknownTopicOrPartitionException.class, () -> get(admin.deleteTopics(List.of(topic)).all()));
         try (KafkaConsumer<String, String> consumer = consumer(null, "allow.auto.create.topics", "false")) {
             expect("partitions", List.of(), Objects.requireNonNullElse(consumer.partitionsFor(topic), List.of()));
+        }
+    }
+
+    /** Compaction leaves gaps at the start, in the middle and at the end of compressed batches. */
+    private static void compactedTopic() throws Exception {
+        String topic = fresh("java");
+        get(admin.createTopics(List.of(new NewTopic(topic, Optional.of(1), Optional.empty()).configs(COMPACT_SOON))).all());
+        Map<String, String> newest = new LinkedHashMap<>();
+        long offset = 0;
+        for (String codec : CODECS) {
+            List<ProducerRecord<String, String>> records = new ArrayList<>();
+            for (int number = 0; number < 100; number++) {
+                records.add(new ProducerRecord<>(topic, codec + "-" + number % 10, "some text " + number));
+            }
+            records.add(new ProducerRecord<>(topic, codec + "-5", null));
+            records.add(new ProducerRecord<>(topic, "shared", codec));
+            try (KafkaProducer<String, String> producer = producer("compression.type", codec, "linger.ms", "100")) {
+                for (ProducerRecord<String, String> record : records) {
+                    producer.send(record);
+                    newest.remove(record.key());
+                    newest.put(record.key(), offset++ + " " + record.key() + " " + record.value());
+                }
+            }
+        }
+        List<String> wanted = List.copyOf(newest.values());
+        try (KafkaProducer<String, String> producer = producer("linger.ms", "500")) {
+            eventually("only the newest record of each key is left", () -> {
+                get(producer.send(new ProducerRecord<>(topic, "end", ""))); // Kafka needs a later record to complete a segment
+                return wanted.equals(readToEnd(topic).stream()
+                    .filter(record -> !record.key().equals("end"))
+                    .map(record -> record.offset() + " " + record.key() + " " + record.value())
+                    .toList());
+            });
+            expectError(InvalidRecordException.class, () -> get(producer.send(new ProducerRecord<>(topic, "no key"))));
         }
     }
 
@@ -368,15 +411,7 @@ public final class Checks {
             .toStream()
             .mapValues(String::valueOf)
             .to(output, Produced.with(Serdes.String(), Serdes.String()));
-        Properties config = new Properties();
-        config.putAll(CONFIG);
-        config.put("application.id", application);
-        config.put("state.dir", System.getenv("KAFKA_WORK_DIR") + "/" + application);
-        config.put("commit.interval.ms", "500");
-        config.put("auto.offset.reset", "earliest");
-        config.put("default.key.serde", Serdes.StringSerde.class);
-        config.put("default.value.serde", Serdes.StringSerde.class);
-        config.put("session.timeout.ms", "6000"); // an instance that stops does not leave its group
+        Properties config = streamsConfig(application);
         Map<String, String> wanted = new HashMap<>(Map.of("the", "2", "quick", "1", "fox", "1", "lazy", "1", "dog", "1"));
         produce(input, 0, List.of("the quick fox", "The lazy dog"));
         countWords(builder, config, output, wanted);
@@ -388,9 +423,72 @@ public final class Checks {
         countWords(builder, config, output, wanted);
     }
 
-    private static void countWords(StreamsBuilder builder, Properties config, String output, Map<String, String> wanted) {
+    /** An instance without local files reads about one record for each key, not one for each update. */
+    private static void streamsRestore() throws Exception {
+        String application = fresh("java-streams");
+        String input = newTopic(1);
+        String output = newTopic(1);
+        String changelog = application + "-counts-changelog";
+        StreamsBuilder builder = new StreamsBuilder();
+        builder.<String, String>stream(input)
+            .groupBy((key, word) -> word, Grouped.with(Serdes.String(), Serdes.String()))
+            .count(Materialized.as("counts"))
+            .toStream()
+            .mapValues(String::valueOf)
+            .to(output, Produced.with(Serdes.String(), Serdes.String()));
+        Properties config = streamsConfig(application);
+        config.put("statestore.cache.max.bytes", "0"); // each update is written to the changelog
+        config.put("topic.segment.ms", COMPACT_SOON.get("segment.ms"));
+        config.put("topic.min.cleanable.dirty.ratio", COMPACT_SOON.get("min.cleanable.dirty.ratio"));
+        List<String> words = numbered("word", 20);
+        Map<String, String> wanted = new HashMap<>();
+        words.forEach(word -> wanted.put(word, "500"));
+        produce(input, 0, Collections.nCopies(500, words).stream().flatMap(List::stream).toList());
+        countWords(builder, config, output, wanted);
+        try (KafkaProducer<String, String> producer = producer("linger.ms", "500")) {
+            eventually("the changelog is compacted", () -> {
+                get(producer.send(new ProducerRecord<>(changelog, "end", null))); // completes a segment of Kafka
+                return readToEnd(changelog).size() < 200;
+            });
+        }
+
+        config.put("state.dir", config.get("state.dir") + "-next");
+        words.forEach(word -> wanted.put(word, "501"));
+        produce(input, 0, words);
+        long restored = countWords(builder, config, output, wanted);
+        expect(restored + " records are enough to restore 10,000 updates", true, restored >= 20 && restored < 200);
+    }
+
+    private static Properties streamsConfig(String application) {
+        Properties config = new Properties();
+        config.putAll(CONFIG);
+        config.put("application.id", application);
+        config.put("state.dir", System.getenv("KAFKA_WORK_DIR") + "/" + application);
+        config.put("commit.interval.ms", "500");
+        config.put("auto.offset.reset", "earliest");
+        config.put("default.key.serde", Serdes.StringSerde.class);
+        config.put("default.value.serde", Serdes.StringSerde.class);
+        config.put("session.timeout.ms", "6000"); // an instance that stops does not leave its group
+        return config;
+    }
+
+    /** Runs an instance until it has written the wanted counts. Returns the number of records that it has restored. */
+    private static long countWords(StreamsBuilder builder, Properties config, String output, Map<String, String> wanted) {
+        AtomicLong restored = new AtomicLong();
         try (KafkaStreams streams = new KafkaStreams(builder.build(), config);
             KafkaConsumer<String, String> consumer = consumer(null)) {
+            streams.setGlobalStateRestoreListener(new StateRestoreListener() {
+                @Override
+                public void onRestoreStart(TopicPartition partition, String store, long start, long end) {}
+
+                @Override
+                public void onBatchRestored(TopicPartition partition, String store, long end, long records) {
+                    restored.addAndGet(records);
+                }
+
+                @Override
+                public void onRestoreEnd(TopicPartition partition, String store, long records) {}
+            });
             streams.start();
             consumer.assign(List.of(new TopicPartition(output, 0)));
             Map<String, String> counts = new HashMap<>();
@@ -399,6 +497,7 @@ public final class Checks {
                 return wanted.equals(counts);
             });
         }
+        return restored.get();
     }
 
     // ---- helpers ----
@@ -469,6 +568,20 @@ public final class Checks {
             consumer.assign(List.of(partition));
             consumer.seek(partition, offset);
             return read(consumer, count);
+        }
+    }
+
+    private static List<ConsumerRecord<String, String>> readToEnd(String topic) {
+        try (KafkaConsumer<String, String> consumer = consumer(null)) {
+            TopicPartition partition = new TopicPartition(topic, 0);
+            consumer.assign(List.of(partition));
+            long end = consumer.endOffsets(List.of(partition)).get(partition);
+            List<ConsumerRecord<String, String>> records = new ArrayList<>();
+            eventually("offset " + end, () -> {
+                consumer.poll(Duration.ofMillis(200)).forEach(records::add);
+                return consumer.position(partition) >= end;
+            });
+            return records;
         }
     }
 

@@ -395,6 +395,38 @@ def check_group_administration():
     assert group not in [listed.group_id for listed in client.list_consumer_groups().result(20).valid]
 
 
+def check_compacted_topic_is_read_to_its_end():
+    """Compaction leaves gaps at the start, in the middle and at the end of compressed batches."""
+    topic = new_topic(**{"cleanup.policy": "compact", "segment.ms": "100", "min.cleanable.dirty.ratio": "0.01"})
+    written = []
+    for codec in ["none", "gzip", "snappy", "lz4", "zstd"]:
+        updates = [(f"{codec}-{number % 10}".encode(), b"some text %d" % number) for number in range(100)]
+        updates += [(f"{codec}-5".encode(), None), (b"shared", codec.encode())]
+        producer = Producer(CONFIG | {"linger.ms": 100, "compression.type": codec})
+        for key, value in updates:
+            producer.produce(topic, value, key)
+        expect("records not sent", 0, producer.flush(60))
+        written += updates
+    newest = {key: (offset, key, value) for offset, (key, value) in enumerate(written)}
+
+    def is_compacted():
+        time.sleep(0.5)
+        producer.produce(topic, b"", b"end")  # Kafka needs a later record to complete a segment
+        expect("records not sent", 0, producer.flush(60))
+        source, messages = consumer(), []
+        source.assign([TopicPartition(topic, 0, OFFSET_BEGINNING)])
+        while (message := read(source, 1)[0]).key() != b"end":
+            messages.append((message.offset(), message.key(), message.value()))
+        source.close()
+        return messages == sorted(newest.values())
+
+    eventually("only the newest record of each key is left", is_compacted, 60)
+    errors = []
+    producer.produce(topic, b"no key", on_delivery=lambda error, _: errors.append(error and error.code()))
+    producer.flush(60)
+    expect("record without a key", [KafkaError.INVALID_RECORD], errors)
+
+
 def check_transaction_commits_or_is_refused():
     """A server without transactions must say so at once: a client that waits or retries looks like an outage."""
     topic, start = new_topic(), time.monotonic()

@@ -130,11 +130,7 @@ impl Node {
             if bounds.until_offset.is_some_and(|until| next >= until) {
                 return;
             }
-            let mut batch = self.batch_at(read.partition, next);
-            if let (Some(found), Some(ConsumeFault::LeaveOut)) = (&batch, &fault) {
-                batch = self.batch_at(read.partition, found.last_offset().get() + 1);
-            }
-            let Some(batch) = batch else {
+            let Some(batch) = self.batch_at(read.partition, next) else {
                 let partitions = self.shared.state().partitions.len();
                 let mut is_heartbeat = tokio::time::timeout(heartbeat, appended.changed()).await.is_err();
                 if !is_same() {
@@ -148,6 +144,10 @@ impl Node {
                 }
                 continue;
             };
+            if let Some(until) = bounds.until_offset.filter(|until| batch.base_offset().get() >= *until) {
+                // The read ends in a gap.
+                return drop(answers.send(Ok(self.piece(read.partition, until, None))).await);
+            }
             match fault {
                 Some(ConsumeFault::BreakAfter(batches)) if batches == sent => {
                     let _ = answers.send(Err(Status::unavailable("the connection broke"))).await;

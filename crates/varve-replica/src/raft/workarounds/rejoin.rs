@@ -49,6 +49,7 @@ impl RejoinState {
             Request::Snapshot(vote, _) => self.accepts_leader(Term::new(vote.leader_id.term)),
             Request::Vote(_) | Request::PreVote(_) | Request::Transfer(_) => !self.is_rejoining(),
             Request::ReadIndex | Request::Propose(_) | Request::Heartbeats(_) => true,
+            Request::HasFiles(_) | Request::FileChunk { .. } => true,
         }
     }
 

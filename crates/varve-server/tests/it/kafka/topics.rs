@@ -83,7 +83,8 @@ async fn topics_are_managed_with_the_names_of_kafka() {
     let topic = node.cluster.describe_topic(described).await.unwrap().into_inner().topic.unwrap();
     let effective = topic.effective_settings.unwrap();
     assert_eq!(effective.cleanup_policy(), v1::CleanupPolicy::Compact);
-    assert_eq!(effective.retention_ms, Some(0), "everything is kept until compaction exists");
+    assert_eq!(effective.retention_ms, Some(0), "retention does not apply");
+    assert_eq!(effective.segment_ms, Some(1000));
 
     let resource = DescribeConfigsResource {
         resource_type: 2,
@@ -115,6 +116,26 @@ async fn topics_are_managed_with_the_names_of_kafka() {
         let topics = vec![DeleteRecordsTopic { name: TOPIC.to_owned(), partitions }];
         DeleteRecordsRequest { topics, ..Default::default() }
     };
+    let refused = client.ask(delete_before(2)).await;
+    assert_eq!(refused.topics[0].partitions[0].error_code, ErrorCode::POLICY_VIOLATION);
+    const SET: i8 = 0;
+    const APPEND: i8 = 2;
+    for (name, config_operation, value, expected) in [
+        ("retention.ms", SET, "-1", ErrorCode::NONE),
+        ("cleanup.policy", APPEND, "delete", ErrorCode::NONE),
+        ("min.compaction.lag.ms", SET, "10", ErrorCode::NONE),
+        ("max.compaction.lag.ms", SET, "9", ErrorCode::INVALID_CONFIG),
+    ] {
+        let configs = vec![IncrementalAlterableConfig {
+            name: name.to_owned(),
+            config_operation,
+            value: Some(value.to_owned()),
+        }];
+        let resource =
+            IncrementalAlterConfigsResource { resource_type: 2, resource_name: TOPIC.to_owned(), configs };
+        let request = IncrementalAlterConfigsRequest { resources: vec![resource], ..Default::default() };
+        assert_eq!(client.ask(request).await.responses[0].error_code, expected, "{name}");
+    }
     let refused = client.ask(delete_before(-2)).await;
     assert_eq!(refused.topics[0].partitions[0].error_code, ErrorCode::OFFSET_OUT_OF_RANGE);
     let deleted = client.ask(delete_before(2)).await;

@@ -5,10 +5,10 @@ use super::{Load, pause};
 use crate::check::{Outcome, Request};
 use crate::cluster::host::chain;
 use crate::cluster::journal::TopicPartition;
-use crate::cluster::text::text_of;
+use crate::cluster::text::message_of;
 use std::rc::Rc;
 use varve_client::Client;
-use varve_client::unstable::api::v1::{ProduceRecord, ProduceRequest, ReadConsistency};
+use varve_client::unstable::api::v1::{ProduceRequest, ReadConsistency};
 use varve_env::SeededEntropy;
 
 /// Maximum pause between two appends, in milliseconds.
@@ -28,11 +28,10 @@ pub(super) async fn run(load: Load, client: Client, partition: TopicPartition, e
 async fn append(load: &Load, client: &Client, partition: TopicPartition, expected: u64) {
     let journal = &load.journal;
     let value = journal.value();
-    let record = ProduceRecord { value: Some(text_of(value).into()), ..Default::default() };
     let request = ProduceRequest {
         topic: partition.topic.to_owned(),
         partition: Some(partition.number),
-        records: vec![record],
+        records: vec![message_of(value)],
         expected_offset: Some(expected),
         ..Default::default()
     };

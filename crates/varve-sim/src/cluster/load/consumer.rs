@@ -4,7 +4,7 @@ use super::Load;
 use crate::check::{Outcome, Request};
 use crate::cluster::host::chain;
 use crate::cluster::journal::TopicPartition;
-use crate::cluster::text::value_of;
+use crate::cluster::text::{INVALID, by_offset, value_of_record};
 use std::sync::Arc;
 use std::time::Duration;
 use varve_client::types::Offset;
@@ -29,7 +29,7 @@ pub(super) async fn run(load: Load, client: Client, partition: TopicPartition) {
                 .report_violation(format!("cannot create a consumer of {partition:?}: {}", chain(&error))),
         }
     }
-    load.journal.note(&format!("a consumer of {partition:?} has read {next} records"));
+    load.journal.note(&format!("a consumer of {partition:?} has read to offset {next}"));
 }
 
 fn is_done(load: &Load, partition: TopicPartition, next: u64) -> bool {
@@ -60,8 +60,9 @@ async fn follow(
         };
         match batch {
             Ok(Some(batch)) => {
-                let (first_offset, values) = values_of(&batch);
-                *next = first_offset + values.len() as u64;
+                let first_offset = *next;
+                let values = values_of(&batch, first_offset);
+                *next += values.len() as u64;
                 load.journal.end(op, Outcome::Read { first_offset, values, high_watermark: *next });
             }
             Ok(None) => {
@@ -78,22 +79,19 @@ async fn follow(
     }
 }
 
-fn values_of(batch: &ConsumedBatch) -> (u64, Vec<u64>) {
-    let mut values = Vec::new();
-    let read = batch.for_each(|record| {
-        values.push(value_of(record.value.unwrap_or_default()));
-    });
-    if read.is_err() {
-        // This value is never appended, so the checker reports it.
-        values.push(u64::MAX);
+/// The values of a batch by offset, for a consumer that has read everything before `from`.
+fn values_of(batch: &ConsumedBatch, from: u64) -> Vec<Option<u64>> {
+    let mut records = Vec::new();
+    if batch.for_each(|record| records.push((record.offset.get(), value_of_record(&record)))).is_err() {
+        records.push((from, INVALID));
     }
-    (batch.wanted.start.get(), values)
+    by_offset(from, batch.wanted.end.get(), records)
 }
 
 /// The content of one replica: its values, and its batches as bytes with their append times.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(in crate::cluster) struct ReplicaContent {
-    pub(in crate::cluster) values: Vec<u64>,
+    pub(in crate::cluster) values: Vec<Option<u64>>,
     batches: Vec<(i64, Vec<u8>)>,
 }
 
@@ -113,7 +111,7 @@ pub(in crate::cluster) async fn read_replica(
     let consumer = consumer.read_picker(Arc::new(PickOnly(addr))).retry_timeout(RETRY_TIMEOUT);
     let mut consumer = consumer.heartbeat_interval(HEARTBEAT).build().await?;
     while let Some(batch) = consumer.next_batch().await? {
-        content.values.extend(values_of(&batch).1);
+        content.values.extend(values_of(&batch, content.values.len() as u64));
         content.batches.push((batch.append_time.get(), batch.batch.as_bytes().to_vec()));
     }
     Ok(content)

@@ -5,7 +5,7 @@ use super::{Load, pause};
 use crate::check::{Outcome, Request};
 use crate::cluster::host::chain;
 use crate::cluster::journal::TopicPartition;
-use crate::cluster::text::value_of;
+use crate::cluster::text::{by_offset, value_of_message};
 use std::rc::Rc;
 use varve_client::unstable::api::v1;
 use varve_client::unstable::api::v1::ReadConsistency;
@@ -55,9 +55,9 @@ async fn read(client: &Client, partition: TopicPartition, next: &mut u64) -> Res
         ..Default::default()
     };
     let response = client.unstable().consume(request).await?;
-    let values = response.records.iter().map(|record| value_of(record.value.as_deref().unwrap_or_default()));
-    let values: Vec<u64> = values.collect();
-    let first_offset = response.records.first().map_or(*next, |record| record.offset);
-    *next = first_offset + values.len() as u64;
+    let records = response.records.iter().map(|record| (record.offset, value_of_message(record)));
+    let first_offset = *next;
+    let values = by_offset(first_offset, response.next_offset, records);
+    *next += values.len() as u64;
     Ok(Outcome::Read { first_offset, values, high_watermark: response.high_watermark })
 }

@@ -4,12 +4,12 @@ use super::{Load, pause};
 use crate::check::{Outcome, Request};
 use crate::cluster::host::chain;
 use crate::cluster::journal::{Journal, Op, TopicPartition};
-use crate::cluster::text::text_of;
+use crate::cluster::text::record_of;
 use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::Duration;
 use varve_client::types::Reason;
-use varve_client::{Client, ClientError, Delivery, Producer, ProducerRecord};
+use varve_client::{Client, ClientError, Delivery, Producer};
 use varve_env::{Entropy, SeededEntropy};
 
 /// Limit of records in flight per producer.
@@ -100,7 +100,7 @@ impl Session {
         }
         let value = self.journal.value();
         let op = self.journal.begin(self.partition, Request::Append { value });
-        let record = ProducerRecord::new(text_of(value)).partition(self.partition.number);
+        let record = record_of(value).partition(self.partition.number);
         match self.producer.send(record).await {
             Ok(delivery) => self.in_flight.push_back((op, delivery)),
             Err(error) => {

@@ -92,7 +92,7 @@ fn a_rejected_append_in_the_log() {
 fn a_read_of_another_value() {
     let corrupt = |g: &mut Generated| {
         change(g, |outcome, _| match outcome {
-            Outcome::Read { values, .. } => values.first_mut().map(|value| *value += 1000),
+            Outcome::Read { values, .. } => values.first_mut()?.as_mut().map(|value| *value += 1000),
             _ => None,
         })
     };

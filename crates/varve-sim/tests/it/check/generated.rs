@@ -55,7 +55,7 @@ fn read(op: u64, log: &[u64], read_to: &mut [usize; 3], entropy: &SeededEntropy)
     read_to[usize::try_from(session).unwrap()] = until;
     let outcome = Outcome::Read {
         first_offset: from as u64,
-        values: log[from..until].to_vec(),
+        values: log[from..until].iter().copied().map(Some).collect(),
         high_watermark: log.len() as u64,
     };
     (Request::Read { session, linearizable: true }, outcome)

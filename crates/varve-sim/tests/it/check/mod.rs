@@ -1,4 +1,5 @@
 //! Tests that the checker finds every injected anomaly, and reports no others.
 
 mod anomalies;
+mod compaction;
 mod generated;

@@ -72,11 +72,9 @@ impl ConsumeRun<'_> {
                 }
             };
             let mut batch = batch.map_err(|error| self.failure(&error))?;
-            if let Some(left) = self.records_left
-                && left < batch.record_count()
-            {
+            if let Some(left) = self.records_left {
                 // The records after the limit are neither printed nor committed.
-                batch.wanted.end = batch.wanted.start + left;
+                batch.truncate(left);
             }
             let partition = TopicPartition { topic: batch.topic.clone(), partition: batch.partition };
             // If the output fails, `leave` must not commit the end of this batch.

@@ -106,7 +106,8 @@ impl Renderer {
         written.map(|()| decoded)
     }
 
-    fn record(&mut self, out: &mut Output, consumed: &ConsumedRecord<'_>) -> Result<(), Failure> {
+    /// Writes one record.
+    pub(crate) fn record(&mut self, out: &mut Output, consumed: &ConsumedRecord<'_>) -> Result<(), Failure> {
         let is_first = self.written == 0;
         self.written += 1;
         match self.format {

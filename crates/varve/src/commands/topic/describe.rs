@@ -4,16 +4,16 @@ use std::time::Duration;
 
 use serde::Serialize;
 use varve_api::time::ms_from_timestamp;
-use varve_api::v1::{CleanupPolicy, Partition, Server, Topic, TopicSettings, TopicSummary};
+use varve_api::v1::{Partition, PartitionArchive, Server, Topic, TopicSettings, TopicSummary};
 use varve_console::display::topics::{
-    ReplicationCheck, describe_records, record_count, records_cell, server_name, server_names, topic_bytes,
-    topic_records, topic_state,
+    ReplicationCheck, cleanup_policy_name, describe_records, is_compacted, partition_records_cell,
+    records_cell, server_name, server_names, topic_bytes, topic_records, topic_state, uncompacted_cell,
 };
 
 use crate::failure::Failure;
 use crate::output::Column::{Number, State, Text};
 use crate::output::{Output, Table, or_dash};
-use crate::text::{human_bytes, human_count, human_duration, plural};
+use crate::text::{human_bytes, human_duration, plural};
 use crate::time::format_time;
 
 /// A topic in `topic list`.
@@ -30,7 +30,7 @@ pub(crate) struct TopicRow {
 /// The additional fields of `topic list --wide`.
 #[derive(Debug, Serialize)]
 struct TopicDetails {
-    /// `null` if some partitions did not answer.
+    /// `null` if some partitions did not answer, or the topic is compacted.
     records: Option<u64>,
     #[serde(skip)]
     records_cell: Option<String>,
@@ -98,6 +98,8 @@ pub(crate) struct TopicDescription {
     partitions: Vec<PartitionRow>,
     #[serde(skip)]
     summary: String,
+    #[serde(skip)]
+    is_compacted: bool,
 }
 
 #[derive(Debug, Serialize)]
@@ -107,6 +109,11 @@ struct SettingsJson {
     segment_bytes: Option<u64>,
     record_bytes_max: Option<u64>,
     cleanup_policy: Option<&'static str>,
+    min_compaction_lag_ms: Option<u64>,
+    max_compaction_lag_ms: Option<u64>,
+    delete_retention_ms: Option<u64>,
+    segment_ms: Option<u64>,
+    min_cleanable_dirty_ratio: Option<f64>,
 }
 
 #[derive(Debug, Serialize)]
@@ -127,13 +134,27 @@ struct PartitionRow {
     #[serde(skip)]
     state: String,
     #[serde(skip)]
-    records: Option<u64>,
+    records: Option<String>,
     log_start_offset: Option<u64>,
     high_watermark: Option<u64>,
     size_bytes: Option<u64>,
     /// The server that reported offsets and size: the leader, or another replica if the leader did not answer.
     seen_by: Option<u64>,
     term: Option<u64>,
+    /// `null` unless the topic is compacted, or has an archive from earlier compaction.
+    archive: Option<ArchiveJson>,
+    #[serde(skip)]
+    uncompacted: Option<String>,
+}
+
+#[derive(Debug, Serialize)]
+struct ArchiveJson {
+    size_bytes: u64,
+    missing_files: u32,
+    /// The size of the records that are not compacted yet.
+    dirty_bytes: u64,
+    /// The progress of the running pass of compaction.
+    pass_percent: Option<u32>,
 }
 
 impl TopicDescription {
@@ -152,28 +173,39 @@ impl TopicDescription {
             partitions: topic
                 .partitions
                 .iter()
-                .map(|partition| PartitionRow::new(partition, servers, &replication))
+                .map(|partition| PartitionRow::new(topic, partition, servers, &replication))
                 .collect(),
             summary: summary(topic),
+            is_compacted: is_compacted(topic),
         }
     }
 
     /// Writes the description as text.
     pub(crate) fn write(&self, out: &mut Output) -> Result<(), Failure> {
         out.line(&self.summary)?;
-        out.line(&format!("  {:<17} {}", "id", self.id))?;
-        let settings = self.settings.lines().into_iter().zip(self.effective_settings.lines());
+        let width = if self.is_compacted { 26 } else { 17 };
+        out.line(&format!("  {:<width$} {}", "id", self.id))?;
+        let mut settings: Vec<_> =
+            self.settings.lines().into_iter().zip(self.effective_settings.lines()).collect();
+        if self.is_compacted {
+            // Only the maximum lag can be absent.
+            let effective = self
+                .effective_settings
+                .compaction_lines()
+                .map(|(name, value)| (name, value.or_else(|| Some("no limit".into()))));
+            settings.extend(self.settings.compaction_lines().into_iter().zip(effective));
+        }
         for ((name, own_value), (_, value)) in settings {
             let source = if own_value.is_none() { " (from the server)" } else { "" };
             let value = value.unwrap_or_else(|| "unknown".into());
-            out.line(&format!("  {name:<17} {value}{source}"))?;
+            out.line(&format!("  {name:<width$} {value}{source}"))?;
         }
-        out.line(&format!("  {:<17} {}", "replicas", self.replication_factor))?;
+        out.line(&format!("  {:<width$} {}", "replicas", self.replication_factor))?;
         if let Some(time) = &self.create_time {
-            out.line(&format!("  {:<17} {time}", "created"))?;
+            out.line(&format!("  {:<width$} {time}", "created"))?;
         }
         out.line("")?;
-        let mut table = Table::new(&[
+        let mut columns = vec![
             Number("PARTITION"),
             Text("LEADER"),
             Text("REPLICAS"),
@@ -181,9 +213,13 @@ impl TopicDescription {
             Number("END"),
             Number("RECORDS"),
             Number("SIZE"),
-            State("STATE"),
-        ]);
-        self.partitions.iter().for_each(|partition| table.row(partition.cells()));
+        ];
+        if self.is_compacted {
+            columns.extend([Number("ARCHIVE"), Number("UNCOMPACTED")]);
+        }
+        columns.push(State("STATE"));
+        let mut table = Table::new(&columns);
+        self.partitions.iter().for_each(|partition| table.row(partition.cells(self.is_compacted)));
         table.write(out)
     }
 }
@@ -201,11 +237,12 @@ impl SettingsJson {
             retention_ms: settings.retention_ms,
             segment_bytes: settings.segment_bytes,
             record_bytes_max: settings.record_bytes_max,
-            cleanup_policy: settings.cleanup_policy.map(|_| match settings.cleanup_policy() {
-                CleanupPolicy::Unspecified | CleanupPolicy::Delete => "delete",
-                CleanupPolicy::Compact => "compact",
-                CleanupPolicy::CompactDelete => "compact,delete",
-            }),
+            cleanup_policy: settings.cleanup_policy.map(|_| cleanup_policy_name(settings.cleanup_policy())),
+            min_compaction_lag_ms: settings.min_compaction_lag_ms,
+            max_compaction_lag_ms: settings.max_compaction_lag_ms,
+            delete_retention_ms: settings.delete_retention_ms,
+            segment_ms: settings.segment_ms,
+            min_cleanable_dirty_ratio: settings.min_cleanable_dirty_ratio,
         }
     }
 
@@ -218,22 +255,37 @@ impl SettingsJson {
             ("retention-age", self.retention_ms.map(age)),
             ("segment-bytes", self.segment_bytes.map(human_bytes)),
             ("record-bytes-max", self.record_bytes_max.map(human_bytes)),
-            ("cleanup-policy", self.cleanup_policy.map(|policy| policy.to_owned() + compaction_hint(policy))),
+            ("cleanup-policy", self.cleanup_policy.map(str::to_owned)),
+        ]
+    }
+
+    /// The settings that only apply to compacted topics.
+    fn compaction_lines(&self) -> [(&'static str, Option<String>); 5] {
+        let time = |ms: u64| human_duration(Duration::from_millis(ms));
+        [
+            ("min-compaction-lag", self.min_compaction_lag_ms.map(time)),
+            ("max-compaction-lag", self.max_compaction_lag_ms.map(time)),
+            ("min-cleanable-dirty-ratio", self.min_cleanable_dirty_ratio.map(|ratio| ratio.to_string())),
+            ("delete-retention", self.delete_retention_ms.map(time)),
+            ("segment-age", self.segment_ms.map(time)),
         ]
     }
 }
 
-/// Tells users who have requested compaction that it does not exist yet.
-fn compaction_hint(policy: &str) -> &'static str {
-    match policy {
-        "compact" => ": Varve has no compaction yet, so the topic keeps all records",
-        "compact,delete" => ": Varve has no compaction yet, so records are only deleted by retention",
-        _ => "",
+impl ArchiveJson {
+    fn new(archive: PartitionArchive) -> Self {
+        let PartitionArchive { size_bytes, missing_files, dirty_bytes, pass_percent } = archive;
+        Self { size_bytes, missing_files, dirty_bytes, pass_percent }
     }
 }
 
 impl PartitionRow {
-    fn new(partition: &Partition, servers: &[Server], replication: &ReplicationCheck<'_>) -> Self {
+    fn new(
+        topic: &Topic,
+        partition: &Partition,
+        servers: &[Server],
+        replication: &ReplicationCheck<'_>,
+    ) -> Self {
         Self {
             partition: partition.partition,
             leader: partition.leader,
@@ -244,26 +296,33 @@ impl PartitionRow {
             failed: partition.failed.clone(),
             under_replicated: replication.is_under_replicated(partition),
             state: replication.state(partition),
-            records: record_count(partition),
+            records: partition_records_cell(topic, partition),
             log_start_offset: partition.log_start_offset,
             high_watermark: partition.high_watermark,
             size_bytes: partition.size_bytes,
             seen_by: partition.seen_by,
             term: partition.term,
+            archive: partition.archive.map(ArchiveJson::new),
+            uncompacted: partition.archive.map(uncompacted_cell),
         }
     }
 
-    fn cells(&self) -> [String; 8] {
-        [
+    fn cells(&self, is_compacted: bool) -> Vec<String> {
+        let mut cells = vec![
             self.partition.to_string(),
             or_dash(self.leader_name.as_ref()),
             self.replica_names.clone(),
             or_dash(self.log_start_offset),
             or_dash(self.high_watermark),
-            or_dash(self.records.map(human_count)),
+            or_dash(self.records.as_ref()),
             or_dash(self.size_bytes.map(human_bytes)),
-            self.state.clone(),
-        ]
+        ];
+        if is_compacted {
+            cells.push(or_dash(self.archive.as_ref().map(|archive| human_bytes(archive.size_bytes))));
+            cells.push(or_dash(self.uncompacted.as_ref()));
+        }
+        cells.push(self.state.clone());
+        cells
     }
 }
 

@@ -191,6 +191,7 @@ async fn follow(client: Client, topic: String, recorder: Arc<Recorder>, seen: wa
         let (first, values) = values_of(&batch);
         assert!(*seen.borrow() > 0 || first == 0, "the consumer started at offset {first}");
         let end = first + values.len() as u64;
+        let values = values.into_iter().map(Some).collect();
         recorder.end(op, Outcome::Read { first_offset: first, values, high_watermark: end });
         seen.send_replace(end);
     }
