@@ -664,12 +664,16 @@ async fn silent_members_are_removed_after_another_group_was_deleted() {
 #[tokio::test]
 async fn hundreds_of_silent_members_are_removed_together() {
     let cluster = TestCluster::start(3).await;
-    let broker = cluster.coordinator(GROUP).await;
     let ctx = anyone();
     let session_timeout = Duration::from_secs(3);
-    let members = (0..800).map(|number| MemberHeartbeat { session_timeout, ..native(&format!("m{number}")) });
-    let joined = within(join_all(members.map(|member| broker.group_heartbeat(&ctx, member)))).await;
-    joined.into_iter().for_each(|member| drop(member.unwrap()));
+    // So many requests can cause an election.
+    let join = async |broker: Arc<Broker>| {
+        let members =
+            (0..800).map(|number| MemberHeartbeat { session_timeout, ..native(&format!("m{number}")) });
+        let joined = join_all(members.map(|member| broker.group_heartbeat(&ctx, member))).await;
+        joined.into_iter().try_for_each(|member| member.map(drop))
+    };
+    cluster.ask_coordinator(GROUP, join).await;
     cluster.network.set_delay(Duration::from_millis(50));
     until("all members are removed", async || {
         let describe = async |broker: Arc<Broker>| broker.describe_group(&ctx, GROUP).await;

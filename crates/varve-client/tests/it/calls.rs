@@ -235,8 +235,9 @@ async fn a_read_reports_why_it_took_too_long() {
     within(async {
         let cluster = FakeCluster::start(1, 1).await;
         cluster.lead(0, None);
-        cluster.state().leader_search = Duration::from_secs(3);
-        let client = Client::builder().call_timeout(Duration::from_secs(5));
+        cluster.state().leader_search = Duration::from_secs(5);
+        // The first attempt has four seconds to spare.
+        let client = Client::builder().call_timeout(Duration::from_secs(9));
         let client = client.connect(&cluster.address()).await.expect("the cluster is up");
         let error = client.unstable().get_tail(TOPIC, 0, v1::ReadConsistency::Linearizable).await;
         assert_eq!(error.expect_err("there is no leader").reason(), Some(Reason::NoLeader));

@@ -667,13 +667,18 @@ async fn a_newer_producer_fences_an_older_one_with_the_same_name() {
 async fn a_delivery_fails_after_its_timeout() {
     within(async {
         let mut cluster = FakeCluster::start(1, 1).await;
-        let client = with_short_timeouts().connect(&cluster.address()).await.expect("the cluster is up");
-        let producer = client.producer(TOPIC).delivery_timeout(Duration::from_millis(700));
+        let client = connect(&cluster).await;
+        // Long enough for an attempt, even if the machine stalls.
+        let producer = client.producer(TOPIC).delivery_timeout(Duration::from_secs(4));
         let producer = producer.build().await.expect("the topic exists");
         cluster.kill(0).await;
         let error = producer.send(ProducerRecord::new("lost")).await.expect("the record is accepted").await;
-        let reason = error.expect_err("no server runs").reason();
-        assert!(matches!(reason, Some(Reason::Unreachable | Reason::ConnectionLost)), "{reason:?}");
+        // It is the error of the last attempt, which the delivery timeout can cut short.
+        let error = error.expect_err("no server runs");
+        let is_unreachable = matches!(error.reason(), Some(Reason::Unreachable | Reason::ConnectionLost));
+        let is_cut_short =
+            error.reason() == Some(Reason::Deadline) && !error.to_string().contains("accepted no batch");
+        assert!(is_unreachable || is_cut_short, "{error}");
         producer.close().await.expect_err("the failure is reported");
     })
     .await;

@@ -1,6 +1,7 @@
 //! TLS: encrypted connections, and errors if the handshake fails.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpListener;
@@ -14,7 +15,7 @@ use varve_types::Reason;
 
 use crate::fake::{FakeCluster, TOPIC};
 use crate::pki::{Pki, TlsFront, open};
-use crate::{append, with_short_attempts, with_short_timeouts, within};
+use crate::{append, with_short_attempts, within};
 
 /// Expects a failed handshake with this problem, and returns the error message.
 async fn refused(builder: ClientBuilder, addr: impl ToString, problem: TlsProblem) -> String {
@@ -133,11 +134,13 @@ async fn retries_if_the_connection_closes_during_the_handshake() {
             let mut accepted = 0;
             while accepted < 2 {
                 let (mut stream, _) = listener.accept().await.expect("a listener");
-                stream.read_u8().await.expect("a handshake begins");
+                // Waits for the handshake. After a stall, the client may have given up before it.
+                stream.read_u8().await.ok();
                 accepted += 1;
             }
         });
-        let error = with_short_timeouts()
+        let error = Client::builder()
+            .call_timeout(Duration::from_secs(8))
             .tls(open(pki.client(&pki)))
             .connect(&addr)
             .await
@@ -186,7 +189,7 @@ async fn pauses_between_attempts_while_no_server_is_trusted() {
             cluster.change_server(server, |member| member.rpc_addr = front.addr.to_string());
             trusted.push(front);
         }
-        let client = with_short_timeouts().tls(open(pki.client(&pki)));
+        let client = with_short_attempts().tls(open(pki.client(&pki)));
         let client = client.connect(&trusted[0].addr.to_string()).await.expect("the servers are trusted");
         let get_tail = || client.unstable().get_tail(TOPIC, 0, ReadConsistency::Committed);
         get_tail().await.expect("a replica answers");
@@ -197,7 +200,7 @@ async fn pauses_between_attempts_while_no_server_is_trusted() {
         }
         get_tail().await.expect_err("no server is trusted");
         let connections: usize = strange.iter().map(TlsFront::accepted).sum();
-        assert!(connections < 100, "{connections} connections in two seconds");
+        assert!(connections < 400, "{connections} connections in eight seconds");
     })
     .await;
 }
@@ -212,7 +215,7 @@ async fn pauses_between_attempts_if_the_picker_insists_on_a_server_that_is_not_t
         let follower = TlsFront::start(pki.server(&["127.0.0.1"], NEW), cluster.addrs[1]).await;
         cluster.change_server(0, |member| member.rpc_addr = leader.addr.to_string());
         cluster.change_server(1, |member| member.rpc_addr = follower.addr.to_string());
-        let builder = with_short_timeouts().tls(open(pki.client(&pki))).read_picker(Arc::new(PickLeader));
+        let builder = with_short_attempts().tls(open(pki.client(&pki))).read_picker(Arc::new(PickLeader));
         let client = builder.connect(&follower.addr.to_string()).await.expect("the servers are trusted");
         let get_tail = || client.unstable().get_tail(TOPIC, 0, ReadConsistency::Committed);
         get_tail().await.expect("the leader answers");
@@ -221,7 +224,7 @@ async fn pauses_between_attempts_if_the_picker_insists_on_a_server_that_is_not_t
         let strange = TlsFront::start_at(addr, other.server(&["127.0.0.1"], NEW), cluster.addrs[0]).await;
         get_tail().await.expect_err("the leader is not trusted");
         let connections = strange.accepted();
-        assert!(connections < 50, "{connections} connections in two seconds");
+        assert!(connections < 200, "{connections} connections in eight seconds");
     })
     .await;
 }

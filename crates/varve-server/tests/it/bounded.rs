@@ -74,8 +74,8 @@ async fn records_are_neither_acknowledged_nor_visible_before_the_sync() {
 
     let blocked = node.disk.block(OpKind::Sync);
     let mut request = tonic::Request::new(values(&["b"]));
-    // The record must reach the log before the timeout.
-    request.set_timeout(Duration::from_secs(3));
+    // The record must reach the log before the timeout, even if the machine stalls.
+    request.set_timeout(Duration::from_secs(5));
     let status = within(node.log.produce(request)).await.unwrap_err();
     assert_eq!(from_status(&status).reason, Reason::Deadline);
     let none = v1::ProduceRequest { acks: v1::Acks::None.into(), ..values(&["c"]) };

@@ -11,11 +11,13 @@ use varve_api::v1;
 use varve_api::v1::log_service_client::LogServiceClient;
 use varve_api::v1::produce_stream_response::Result as Outcome;
 use varve_broker::limits::{STREAM_BATCH_BYTES_MIN, STREAM_BYTES_IN_FLIGHT_MAX};
-use varve_env::disk::FaultyDisk;
+use varve_env::disk::{FaultyDisk, OpKind};
 use varve_server::NodeConfig;
 use varve_types::{ApiError, Compression, Reason};
 
-use crate::support::{TestNode, batch, config, encoded, produced_by, record, refused, values, within};
+use crate::support::{
+    TestNode, batch, config, encoded, produced_by, record, refused, stream_from, values, within,
+};
 use crate::test_cluster::{until, until_stable};
 
 struct Stream {
@@ -153,12 +155,24 @@ async fn stopping_node_answers_accepted_batches_and_advises_to_reconnect() {
     let mut stream = Stream::open(&mut node).await;
     stream.send(1, values(&["a"])).await;
     stream.answer().await.1.unwrap();
+    // One batch stays unanswered until a consumer shows that the stop has begun. Otherwise a pause of the client could
+    // end the stream before any answer has the advice.
+    let blocked = node.disk.block(OpKind::Sync);
+    stream.send(2, values(&["b"])).await;
+    let mut consumer = within(node.log.consume_stream(stream_from(1))).await.unwrap().into_inner();
     let TestNode { node: running, disk, .. } = node;
     let stopping = tokio::spawn(running.shutdown());
+    while let Ok(Some(message)) = within(consumer.message()).await {
+        if message.reconnect_advised {
+            break;
+        }
+    }
+    drop(consumer);
+    drop(blocked);
     // The stream continues for a moment. Every batch that it accepts is answered.
     let mut acknowledged = HashSet::new();
     let mut advised = false;
-    let mut request_id = 1;
+    let mut request_id = 2;
     let end = loop {
         request_id += 1;
         let request = v1::ProduceStreamRequest { request_id, batch: Some(values(&["b"])) };

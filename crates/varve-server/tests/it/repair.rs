@@ -14,14 +14,18 @@ use varve_types::{Batch, Reason};
 use crate::support::{
     TOPIC, consume_from, env_on, idempotent_batch, new_producer_id, segments, stream_from, values, within,
 };
-use crate::test_cluster::{TestCluster, unforwarded, until};
+use crate::test_cluster::{STABLE_LEADERS, TestCluster, unforwarded, until};
 
 const BATCHES: u64 = 40;
 const RECORDS: u64 = 4;
 
 /// A cluster of three nodes, each with a replica of many small segments. Also returns the leader.
 pub(crate) async fn start_with_records() -> (TestCluster, usize) {
-    let cluster = TestCluster::start(3).await;
+    with_records(TestCluster::start(3).await).await
+}
+
+/// The same with a cluster that is already running.
+async fn with_records(cluster: TestCluster) -> (TestCluster, usize) {
     let settings = v1::TopicSettings { segment_bytes: Some(64 * 1024), ..Default::default() };
     let request = v1::CreateTopicRequest {
         name: TOPIC.to_owned(),
@@ -250,7 +254,9 @@ async fn damaged_replica_that_its_group_needs_is_kept_and_votes_after_a_restart(
 /// The leader finds its own damage only when it copies its log to replace the other damaged replica.
 #[tokio::test(flavor = "multi_thread")]
 async fn third_replica_continues_on_request_if_the_leader_finds_damage_during_a_repair() {
-    let (mut cluster, leader) = start_with_records().await;
+    // If the sound replica became the leader first, it would repair the follower without a request.
+    let cluster = TestCluster::start_with(3, |config| config.timing = STABLE_LEADERS).await;
+    let (mut cluster, leader) = with_records(cluster).await;
     let (follower, sound) = followers(leader);
     restart_with_damage(&mut cluster, leader).await;
     cluster.transfer(TOPIC, 0, leader).await;

@@ -57,6 +57,15 @@ async fn start_trimmed() -> (TestCluster, u64) {
         })
         .await;
     }
+    // Retention ends here. A new leader can have other segments, and could trim while the replicas are compared.
+    let settings = Some(v1::TopicSettings { retention_bytes: Some(0), ..Default::default() });
+    let request = v1::AlterTopicRequest { name: TOPIC.to_owned(), settings, ..Default::default() };
+    let mut client = cluster.any().cluster.clone();
+    let _altered = until(async || {
+        let altered = client.alter_topic(request.clone()).await;
+        (altered.is_ok(), altered)
+    })
+    .await;
     (cluster, end)
 }
 

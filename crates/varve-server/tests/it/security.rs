@@ -895,7 +895,8 @@ async fn revoked_certificate_ends_its_open_streams_and_no_others() {
 async fn connection_accepts_no_calls_after_its_certificate_has_expired() {
     let certificates = Certificates::new();
     let node = start_secured(&certificates).await;
-    let mut client = cluster(&node, certificates.expiring_client("root", Duration::from_secs(5))).await;
+    // The handshake must end within this time, which is rounded down to whole seconds.
+    let mut client = cluster(&node, certificates.expiring_client("root", Duration::from_secs(10))).await;
     until(async || {
         let called = client.get_servers(v1::GetServersRequest {}).await;
         (called.is_err(), "the expired certificate is rejected")

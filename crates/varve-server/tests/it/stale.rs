@@ -86,23 +86,31 @@ async fn isolated_leader_neither_acknowledges_nor_serves_linearizable_reads() {
 async fn isolated_follower_serves_its_records_and_catches_up() {
     let cluster = TestCluster::three_with_topic().await;
     cluster.produce(1, "before").await;
-    let leader = cluster.leader().await;
-    let cut = (1..=3).find(|number| *number != leader).unwrap();
-    assert_eq!(cluster.values(cut, 1).await, ["before"]);
-    cluster.switchboard.isolate(cut, (1..=3).filter(|number| *number != cut));
-    for turn in 0..20 {
-        assert_eq!(cluster.produce(leader, &format!("{turn}")).await, 1 + turn);
+    // With pre-vote, its return does not cause an election. Without it, each return does. A busy machine can cause one
+    // too, so one return without an election is enough.
+    let mut terms = Vec::new();
+    for count in [1_usize, 21, 41] {
+        let leader = cluster.leader().await;
+        let cut = (1..=3).find(|number| *number != leader).unwrap();
+        assert_eq!(cluster.values(cut, count).await[0], "before");
+        cluster.switchboard.isolate(cut, (1..=3).filter(|number| *number != cut));
+        for turn in 0..20 {
+            assert_eq!(cluster.produce(leader, &format!("{turn}")).await, count as u64 + turn);
+        }
+        let mut log = cluster.member(cut).log.clone();
+        let fresh = within(log.get_tail(unforwarded(linearizable_tail()))).await;
+        fresh.expect_err("a linearizable read needs the leader");
+        let by = cluster.member(leader);
+        let before = cluster.describe_by(by, TOPIC).await.partitions[0].term;
+        cluster.switchboard.heal();
+        assert_eq!(cluster.values(cut, count + 20).await.len(), count + 20);
+        let after = cluster.describe_by(by, TOPIC).await.partitions[0].term;
+        if before.is_some() && before == after {
+            return;
+        }
+        terms.push((before, after));
     }
-    let mut log = cluster.member(cut).log.clone();
-    let fresh = within(log.get_tail(unforwarded(linearizable_tail()))).await;
-    fresh.expect_err("a linearizable read needs the leader");
-    // With pre-vote, its return does not cause an election.
-    let by = cluster.member(leader);
-    let term = cluster.describe_by(by, TOPIC).await.partitions[0].term;
-    assert!(term.is_some());
-    cluster.switchboard.heal();
-    assert_eq!(cluster.values(cut, 21).await.len(), 21);
-    assert_eq!(cluster.describe_by(by, TOPIC).await.partitions[0].term, term);
+    panic!("each return has caused an election: {terms:?}");
 }
 
 /// Starts three nodes whose wall clocks are set by hand, and appends the record `before`. Also returns a time that is

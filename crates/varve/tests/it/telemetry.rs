@@ -134,20 +134,17 @@ fn one_produce_is_one_trace_from_the_client_to_the_followers_disk() {
     // Waits for all followers: one that joins later receives committed entries, which are part of no trace.
     dev.run(&["cluster", "health", "--wait"]).ok();
     let produce = || {
+        let known = collector.spans().len();
         let mut command = dev.varve(&["produce", "events"]);
         run_with_input(command.env("OTEL_EXPORTER_OTLP_ENDPOINT", &endpoint), b"traced\n").ok();
-        collector.spans().into_iter().find(|span| span.name == "produce")
+        collector.spans().into_iter().skip(known).find(|span| span.name == "produce")
     };
-    // A command sends its spans before it ends, but drops them after 3 s, which is too short if many tests run at the
-    // same time.
-    let produced = (0..5).find_map(|_| produce()).expect("one of five commands sends its span");
-    assert_eq!(produced.service, "varve-cli");
-    let of_trace = || {
+    let of_trace = |produced: &Span| {
         let spans = collector.spans().into_iter();
         spans.filter(|span| span.trace == produced.trace && span.id != produced.id).collect::<Vec<_>>()
     };
-    let stages = |is_of_follower: bool| {
-        let spans = of_trace().into_iter().filter(|span| span.is_of_follower == is_of_follower);
+    let stages = |produced: &Span, is_of_follower: bool| {
+        let spans = of_trace(produced).into_iter().filter(|span| span.is_of_follower == is_of_follower);
         let mut by_node: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
         for span in spans {
             by_node.entry(span.instance).or_default().insert(span.name);
@@ -155,16 +152,31 @@ fn one_produce_is_one_trace_from_the_client_to_the_followers_disk() {
         by_node
     };
     let all = ["append", "apply", "fsync", "queue", "replicate"];
-    wait_until("the leader's spans arrive", || {
-        stages(false).values().any(|names| all.iter().all(|stage| names.contains(*stage)))
-    });
-    wait_until("spans of both followers' disks arrive", || {
-        stages(true).values().filter(|names| names.contains("fsync")).count() == 2
-    });
-    let leaders: Vec<String> = stages(false).into_keys().collect();
-    assert_eq!(leaders.len(), 1, "only one node is the leader: {leaders:?}");
-    assert!(!stages(true).contains_key(&leaders[0]));
-    for span in of_trace() {
+    // One leader with all stages, and the disks of two other nodes.
+    let is_complete = |produced: &Span| {
+        let leaders = stages(produced, false);
+        let followers = stages(produced, true);
+        leaders.len() == 1
+            && leaders.values().all(|names| all.iter().all(|stage| names.contains(*stage)))
+            && leaders.keys().all(|leader| !followers.contains_key(leader))
+            && followers.values().filter(|names| names.contains("fsync")).count() == 2
+    };
+    // If many tests run at the same time, a trace can stay incomplete: a command drops its spans after 3 s, the leader
+    // can change, and a follower can fall behind.
+    let produce_with_trace = |offset: u64| {
+        let produced = produce()?;
+        for _ in 0..300 {
+            if is_complete(&produced) {
+                return Some((offset, produced));
+            }
+            std::thread::sleep(std::time::Duration::from_millis(100));
+        }
+        eprintln!("incomplete trace: {:?}", of_trace(&produced));
+        None
+    };
+    let (offset, produced) = (0..5).find_map(produce_with_trace).expect("one of five traces is complete");
+    assert_eq!(produced.service, "varve-cli");
+    for span in of_trace(&produced) {
         assert_eq!((&span.parent, span.service.as_str()), (&produced.id, "varve"), "{span:?}");
     }
 
@@ -179,7 +191,8 @@ fn one_produce_is_one_trace_from_the_client_to_the_followers_disk() {
     };
     wait_until("spans of client and server are in one trace", || collector.spans().iter().any(is_answered));
 
-    let mut consume = dev.varve(&["consume", "events", "--from", "start", "-n", "1"]);
+    let offset = offset.to_string();
+    let mut consume = dev.varve(&["consume", "events", "--from", offset.as_str(), "-n", "1"]);
     consume.env("OTEL_EXPORTER_OTLP_ENDPOINT", &endpoint);
     let is_linked = |span: &Span| span.name == "consume" && span.linked.contains(&produced.trace);
     // This command can drop its spans too.

@@ -94,7 +94,7 @@ async fn idempotent_producer_may_start_with_any_sequence_number_on_a_new_connect
 /// The first batch of a producer goes to a follower, which then becomes the leader. It does not know the producer.
 #[tokio::test(flavor = "multi_thread")]
 async fn later_batch_does_not_take_the_place_of_a_refused_first_one() {
-    let mut cluster = TestCluster::three_with_topic().await;
+    let mut cluster = TestCluster::three_with_stable_leader().await;
     cluster.until_healthy().await;
     let leader = cluster.leader().await;
     let mut followers = BTreeMap::new();
