@@ -59,6 +59,8 @@ pub struct Searched {
     pub time: Option<Timestamp>,
     /// The version of the manifest at the first call.
     pub version: u64,
+    /// The log start offset at the first call.
+    pub log_start: Offset,
 }
 
 impl Partition {
@@ -94,8 +96,13 @@ impl Partition {
         let mut search = KeySearch::begin(self, key);
         let Progress { log_start_offset, high_watermark, .. } = search.progress;
         let version = search.manifest.version();
-        let searched =
-            searched.unwrap_or(Searched { offsets: high_watermark..high_watermark, time: None, version });
+        let log_start = log_start_offset;
+        let searched = searched.unwrap_or(Searched {
+            offsets: high_watermark..high_watermark,
+            time: None,
+            version,
+            log_start,
+        });
         let offset = searched.offsets.end.max(searched.offsets.start);
         if offset > high_watermark {
             return Err(ReadError::BeyondTail { offset, log_start_offset, high_watermark });
@@ -161,10 +168,11 @@ impl<'a> KeySearch<'a> {
         if let Some(newest) = self.newest_in_tail(&mut searched)? {
             return Ok(newest);
         }
-        if searched.version == self.manifest.version() {
+        if searched.version == self.manifest.version() && searched.log_start == self.progress.log_start_offset
+        {
             return self.newest_in_archive(searched);
         }
-        // Since the first call, a compaction may have removed the record in favour of one that was appended meanwhile.
+        // Since the first call, a compaction or a trim may have removed the record after a newer one was appended.
         // So the archive is only searched once the searched offsets reach the high watermark again.
         let Progress { log_start_offset, high_watermark, .. } = self.progress;
         let appended = searched.offsets.end.max(log_start_offset)..high_watermark;
