@@ -1,5 +1,5 @@
 # syntax=docker/dockerfile:1
-# Builds an image that contains only the statically linked program.
+# Builds an image that contains only the statically linked program, and the public CA certificates for object stores.
 #
 #   docker build -t varve --build-arg REVISION=$(git rev-parse --short=12 HEAD) .
 #   docker run --rm varve version
@@ -27,6 +27,9 @@ RUN --mount=type=cache,target=/usr/local/cargo/registry \
     && install -D "target/$target/dist/varve" "/image/$TARGETARCH/usr/local/bin/varve" \
     && install -d "/image/$TARGETARCH/etc/varve" "/image/$TARGETARCH/var/lib/varve"
 
+# A stage of its own, because `build` can be replaced. The certificates are the same on all platforms.
+FROM --platform=$BUILDPLATFORM rust:1.95-slim-bookworm AS certificates
+
 FROM scratch
 ARG VERSION=0.1.0
 ARG REVISION=
@@ -36,6 +39,8 @@ LABEL org.opencontainers.image.title="varve" \
       org.opencontainers.image.licenses="Apache-2.0" \
       org.opencontainers.image.version="$VERSION" \
       org.opencontainers.image.revision="$REVISION"
+COPY --from=certificates /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
+COPY --from=certificates /usr/share/doc/ca-certificates/copyright /usr/share/doc/ca-certificates/
 # New volumes get the owner of these directories.
 COPY --from=build --chown=65532:65532 /image/$TARGETARCH /
 # CPU profiles need a directory for temporary files. This one is writable even if the root file system is read-only.

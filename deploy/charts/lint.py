@@ -70,6 +70,8 @@ def settings_in(help_file):
 def pod_spec(manifest):
     if manifest["kind"] == "Pod":
         return manifest["spec"]
+    if manifest["kind"] == "CronJob":
+        return manifest["spec"]["jobTemplate"]["spec"]["template"]["spec"]
     return manifest.get("spec", {}).get("template", {}).get("spec") if manifest["kind"] in ("StatefulSet", "Job") else None
 
 

@@ -618,6 +618,43 @@ tests:
           - labels: ALERTS{alertname="VarveCompactionBehind", alertstate="firing", job="varve", instance="a", severity="warning"}
             value: 1
 
+  - name: VarveBackupOld
+    interval: 5m
+    input_series:
+      # The last backup began after one hour. The server b has not learned of it.
+      - series: varve_backup_last_start_seconds{job="varve", instance="a"}
+        values: 0x12 3600x330
+      - series: varve_backup_last_start_seconds{job="varve", instance="b"}
+        values: 0x342
+    alert_rule_test:
+      - eval_time: 27h
+        alertname: VarveBackupOld
+        exp_alerts: []
+    promql_expr_test:
+      - expr: ALERTS{alertname="VarveBackupOld", alertstate="firing"}
+        eval_time: 27h15m
+        exp_samples:
+          - labels: ALERTS{alertname="VarveBackupOld", alertstate="firing", job="varve", severity="warning"}
+            value: 1
+
+  - name: VarveStoreUnreachable
+    interval: 1m
+    input_series:
+      - series: varve_store_up{job="varve", instance="a"}
+        values: 1x5 0x20
+      - series: varve_store_up{job="varve", instance="b"}
+        values: 1x5 0x5 1x14
+    alert_rule_test:
+      - eval_time: 15m
+        alertname: VarveStoreUnreachable
+        exp_alerts: []
+    promql_expr_test:
+      - expr: ALERTS{alertname="VarveStoreUnreachable", alertstate="firing"}
+        eval_time: 17m
+        exp_samples:
+          - labels: ALERTS{alertname="VarveStoreUnreachable", alertstate="firing", job="varve", instance="a", severity="warning"}
+            value: 1
+
   - name: VarveFsyncSlow
     interval: 1m
     input_series:

@@ -327,6 +327,32 @@ groups:
             meanwhile.
           runbook_url: docs/alerts.md#varvecompactionbehind
 
+  - name: varve.stores
+    rules:
+      # The metric is absent until the first backup. The limit suits daily backups.
+      - alert: VarveBackupOld
+        expr: time() - max by (job, cluster, namespace) (varve_backup_last_start_seconds) > 26 * 3600
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The last backup of {{ $labels.job }} began {{ $value | humanizeDuration }} ago."
+          description: >-
+            No later backup is complete. If the cluster is lost now, so are all records since then.
+          runbook_url: docs/alerts.md#varvebackupold
+
+      - alert: VarveStoreUnreachable
+        expr: min by (job, cluster, namespace, pod, instance) (varve_store_up) == 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} cannot use the object store of the cluster."
+          description: >-
+            Old records of topics with remote storage may be unreadable, and new ones stay on the disks, which fill. Producers and
+            consumers of recent records are not affected.
+          runbook_url: docs/alerts.md#varvestoreunreachable
+
   - name: varve.service
     rules:
       - alert: VarveFsyncSlow

@@ -19,6 +19,7 @@ pub mod status;
 pub mod time;
 
 pub use body::with_end_callback;
+pub use prost;
 pub use prost_types;
 pub use tonic_prost::ProstCodec;
 
@@ -100,6 +101,7 @@ mod tests {
             services,
             [
                 "log.v1.Log",
+                "varve.v1.BackupService",
                 "varve.v1.ClusterService",
                 "varve.v1.DebugService",
                 "varve.v1.GroupService",

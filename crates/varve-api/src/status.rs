@@ -90,6 +90,7 @@ pub const fn code(reason: Reason) -> Code {
         | Reason::NotInitialized
         | Reason::WrongCluster
         | Reason::StorageStopped
+        | Reason::StoreUnavailable
         | Reason::ShuttingDown
         | Reason::Unreachable
         | Reason::ConnectionLost => Code::Unavailable,
@@ -102,6 +103,7 @@ pub const fn code(reason: Reason) -> Code {
         | Reason::ChangeRefused
         | Reason::GroupNotEmpty
         | Reason::StaleMemberEpoch
+        | Reason::StoreRejected
         | Reason::MemberReplaced => Code::FailedPrecondition,
         Reason::PermissionDenied => Code::PermissionDenied,
         Reason::Unauthenticated | Reason::TlsFailed => Code::Unauthenticated,
@@ -117,6 +119,7 @@ pub const fn code(reason: Reason) -> Code {
         | Reason::NodeNotFound
         | Reason::GroupNotFound
         | Reason::UnknownMember
+        | Reason::BackupNotFound
         | Reason::UserNotFound => Code::NotFound,
         Reason::TopicExists | Reason::NodeNameTaken | Reason::UserExists | Reason::ClusterExists => {
             Code::AlreadyExists

@@ -277,6 +277,7 @@ impl Pass {
     /// A compaction is due if the dirty ratio is reached, a dirty record has reached the maximum lag, or a deletion has
     /// expired. Otherwise a copy of the tail is due if it has reached [`CompactionLimits::copy_bytes`]. A file that
     /// ends after [`Cleanable::end`] is left as it is, and so is the tail while the manifest has [`FILES_MAX`] files.
+    /// No compaction is due while a file is not local, because it reads and replaces files.
     pub fn plan(
         manifest: &Manifest,
         cleanable: &Cleanable,
@@ -302,8 +303,9 @@ impl Pass {
             .oldest_dirty
             .is_some_and(|time| has_passed(time, policy.max_lag_ms, cleanable.append_time));
         let has_dirty = has_tail || cleanable_files.len() > clean_files;
-        let compacts = (has_dirty && (is_dirty_enough || is_late))
+        let is_due = (has_dirty && (is_dirty_enough || is_late))
             || cleanable_files.iter().any(|file| expiry.changes(file));
+        let compacts = is_due && files.iter().all(FileEntry::is_local);
         let copies = has_tail && cleanable.tail_bytes >= limits.copy_bytes;
 
         let mut inputs = match (compacts, copies) {
@@ -652,7 +654,8 @@ impl Input {
             file: Some(*file),
             start: file.start,
             end: file.end,
-            superseded: Bitmap::new(file.record_count),
+            // The number of records is only an upper bound, and a backup can claim any.
+            superseded: Bitmap::new(file.record_count.min(file.size_bytes)),
         }
     }
 

@@ -67,12 +67,11 @@ pub(crate) fn damaged(position: u64, reason: &'static str) -> FormatError {
 pub(crate) struct Header {
     /// Only for operators. Readers do not check it, so that partitions can share a file.
     pub(crate) partition: PartitionId,
-    pub(crate) manifest_version: u64,
     pub(crate) start: Offset,
 }
 
 impl Header {
-    pub(crate) const BYTES: usize = 40;
+    pub(crate) const BYTES: usize = 32;
 
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         let at = out.len();
@@ -80,7 +79,6 @@ impl Header {
         out.put_u32_le(FORMAT_VERSION);
         out.put_u32_le(0);
         out.put_u64_le(self.partition.get());
-        out.put_u64_le(self.manifest_version);
         out.put_u64_le(self.start.get());
         let checksum = Self::checksum(&out[at..]);
         out[at + 12..at + 16].copy_from_slice(&checksum.to_le_bytes());
@@ -98,11 +96,7 @@ impl Header {
         if version != FORMAT_VERSION {
             return Err(FormatError::Newer { version });
         }
-        Ok(Self {
-            partition: PartitionId::new(fields.get_u64_le()),
-            manifest_version: fields.get_u64_le(),
-            start: Offset::new(fields.get_u64_le()),
-        })
+        Ok(Self { partition: PartitionId::new(fields.get_u64_le()), start: Offset::new(fields.get_u64_le()) })
     }
 
     /// Covers all bytes of the header except the checksum itself.

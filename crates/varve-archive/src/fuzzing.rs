@@ -7,7 +7,7 @@ use bytes::Bytes;
 use varve_types::{Offset, Timestamp};
 
 use crate::format::{CHECKSUM_BYTES, Header, Trailer, frame_len, write_checksum};
-use crate::{FileEntry, FileName, FileReader, Manifest, ManifestChange};
+use crate::{ArchivedLog, FileEntry, FileName, FileReader, Manifest, ManifestChange, Place};
 
 /// Opens `data` as an archive file, reads all its batches, and searches it in every way.
 ///
@@ -21,21 +21,30 @@ pub fn file(data: &[u8]) {
         size_bytes: data.len() as u64,
         start: header.start,
         end: trailer.end,
-        version: header.manifest_version,
+        place: Place::Local,
+        version: 0,
         record_count: 0,
         first_append_time: Timestamp::default(),
         last_append_time: Timestamp::default(),
         max_create_time: Timestamp::default(),
         oldest_deletion: None,
     };
-    for bytes in [data.to_vec(), with_correct_checksums(data, &trailer)] {
-        if let Ok(reader) = FileReader::open(Arc::new(Bytes::from(bytes)), &entry) {
-            search(&reader, &entry);
+    let third = entry.end.get().saturating_sub(entry.start.get()) / 3;
+    let part = FileEntry {
+        start: Offset::new(entry.start.get() + third),
+        end: Offset::new(entry.end.get() - third),
+        ..entry
+    };
+    for bytes in [data.to_vec(), with_correct_checksums(data, &trailer)].map(Bytes::from) {
+        for entry in [entry, part] {
+            if let Ok(reader) = FileReader::open(Arc::new(bytes.clone()), &entry) {
+                search(&reader, &entry);
+            }
         }
     }
 }
 
-/// Decodes `data` as a change, and as a manifest followed by a change, which is then applied.
+/// Decodes `data` as a change, as an archived log, and as a manifest followed by a change, which is then applied.
 ///
 /// # Panics
 /// If a decoder accepts bytes that encode differently, or if a change results in an invalid manifest.
@@ -43,6 +52,11 @@ pub fn manifest(data: &[u8]) {
     let mut rest = Bytes::copy_from_slice(data);
     if let Some(change) = ManifestChange::decode(rest.clone()) {
         assert_eq!(change.encode(), data);
+    }
+    if let Some(log) = ArchivedLog::decode(rest.clone()) {
+        assert_eq!(log.encode(), data);
+        let cut = log.cut(Offset::new(log.end().get() / 2), Timestamp::default());
+        assert_eq!(ArchivedLog::decode(cut.encode()), Some(cut));
     }
     let Some(mut manifest) = Manifest::decode(&mut rest) else { return };
     assert_eq!(encode(&manifest), data[..manifest.encoded_len()]);
@@ -74,6 +88,7 @@ fn search(reader: &FileReader, entry: &FileEntry) {
         reader.max_create_time(from).ok().flatten().map(|record| record.offset),
     ];
     assert!(found.iter().flatten().all(|offset| (from..entry.end).contains(offset)));
+    assert!(reader.end_at(time).ok().flatten().is_none_or(|end| from < end && end <= entry.end));
     drop(reader.read(from, Offset::MAX, 0));
     drop(reader.batches_with_key(b"key"));
     drop(reader.key_hashes(drop));

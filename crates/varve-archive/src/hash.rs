@@ -1,12 +1,43 @@
 //! The hashes of files and keys. Both are SHA-256, so that a client cannot construct a collision.
 
 use std::fmt;
+use std::str::FromStr;
 
 use sha2::{Digest, Sha256};
 
 /// The name of an archive file: the SHA-256 of all its bytes. It is displayed as 64 hexadecimal digits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct FileName(pub [u8; 32]);
+
+impl FileName {
+    /// The name of a file with these bytes.
+    pub fn of(bytes: &[u8]) -> Self {
+        Self(Sha256::digest(bytes).into())
+    }
+}
+
+/// A text is not a [`FileName`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("a SHA-256 must consist of 64 lower-case hexadecimal digits")]
+pub struct ParseFileNameError;
+
+impl FromStr for FileName {
+    type Err = ParseFileNameError;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        parse_hex(text).map(Self).ok_or(ParseFileNameError)
+    }
+}
+
+/// Parses exactly `N` bytes from lower-case hexadecimal digits.
+pub(crate) fn parse_hex<const N: usize>(text: &str) -> Option<[u8; N]> {
+    let mut digits = text.chars().map(|digit| digit.to_digit(16).filter(|_| !digit.is_ascii_uppercase()));
+    let mut bytes = [0; N];
+    for byte in &mut bytes {
+        *byte = (digits.next()?? * 16 + digits.next()??) as u8;
+    }
+    digits.next().is_none().then_some(bytes)
+}
 
 impl fmt::Display for FileName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -60,6 +91,7 @@ mod tests {
         hasher.update(b"bc");
         let expected = "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
         assert_eq!(hasher.finish().to_string(), expected);
+        assert_eq!(expected.parse(), Ok(FileName::of(b"abc")));
         assert_eq!(key_hash(b"abc"), 0xba78_16bf_8f01_cfea_4141_40de_5dae_2223);
         assert_eq!(key_prefix(b"abc"), 0xba78_16bf_8f01_cfea);
     }

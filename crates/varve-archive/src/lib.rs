@@ -7,7 +7,8 @@
 //! Callers write the bytes of new files, and give access to existing ones with [`ReadAt`] and [`PassIo`].
 //!
 //! Where to start: a [`Manifest`] lists the files, and a [`ManifestChange`] replaces some of them. [`FileWriter`]
-//! encodes a file, and [`FileReader`] searches one. A [`Pass`] compacts.
+//! encodes a file, and [`FileReader`] searches one. A [`Pass`] compacts. An [`ArchivedLog`] is a whole partition in a
+//! backup, and the beginning of a restored or branched one.
 //!
 //! ```
 //! use std::sync::Arc;
@@ -44,8 +45,8 @@ mod writer;
 
 pub use compaction::{Cleanable, CompactionLimits, CompactionPolicy, Pass, PassIo, Step};
 pub use format::{FILE_BYTES_MAX, FormatError};
-pub use hash::{FileHasher, FileName, key_hash};
-pub use manifest::{FILES_MAX, FileEntry, Manifest, ManifestChange};
+pub use hash::{FileHasher, FileName, ParseFileNameError, key_hash};
+pub use manifest::{ArchivedLog, FILES_MAX, FileEntry, Manifest, ManifestChange, Place, upload_of_key};
 pub use reader::{FileReader, ReadAt};
 pub use stored::{BoundedRead, StoredBatch, TimestampedOffset};
 pub use writer::FileWriter;

@@ -2,7 +2,7 @@
 
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
-use std::{fmt, io};
+use std::{fmt, io, iter};
 
 use bytes::{Buf, Bytes};
 use varve_types::{Limits, Offset, Timestamp};
@@ -32,11 +32,18 @@ impl ReadAt for Bytes {
 
 /// An open archive file. Only its sparse index is in memory: about a thousandth of the file's size.
 ///
+/// It shows only the batches in the range of its [`FileEntry`], as if the file had no others.
+///
 /// All methods block while the source does. They verify the checksum of every byte that they use, so damage in one
 /// part of the file does not affect reads of the others.
 pub struct FileReader {
     source: Arc<dyn ReadAt>,
     trailer: Trailer,
+    /// The first offset of the whole file.
+    file_start: Offset,
+    /// The range of the entry. A batch belongs to it if its last offset does.
+    offsets: Range<Offset>,
+    /// The blocks that can have batches in the range. The first and the last one can also have others.
     blocks: Vec<Block>,
     key_index_position: u64,
     /// The first prefix in each page of the key index.
@@ -44,7 +51,7 @@ pub struct FileReader {
 }
 
 impl FileReader {
-    /// Opens the file that `entry` describes. Of the entry, only the size, the offsets and the version are used.
+    /// Opens the file that `entry` describes. Of the entry, only the size and the offsets are used.
     ///
     /// # Errors
     /// If the header or the sparse index cannot be read or is damaged, if the file is not that of `entry`, or if a
@@ -58,7 +65,7 @@ impl FileReader {
         let trailer = read_bytes(&*source, trailer_position, Trailer::BYTES)?;
         let trailer = verify_part(trailer, trailer_position, "the trailer has a wrong checksum")?;
         let trailer = Trailer::decode(&trailer);
-        if (header.manifest_version, header.start, trailer.end) != (entry.version, entry.start, entry.end) {
+        if entry.start < header.start || entry.end > trailer.end {
             return Err(damaged(0, "it is not the file that the manifest names"));
         }
 
@@ -70,13 +77,15 @@ impl FileReader {
         let index_position = trailer_position - index_bytes;
         let index = read_bytes(&*source, index_position, index_bytes as usize)?;
         let mut index = verify_part(index, index_position, "the sparse index has a wrong checksum")?;
-        let blocks = take_blocks(&mut index, &trailer, key_index_position)
+        let mut blocks = take_blocks(&mut index, &trailer, key_index_position)
             .ok_or_else(|| damaged(index_position, "the sparse index is malformed"))?;
         let fences: Vec<_> = (0..trailer.page_count()).map(|_| index.get_u64_le()).collect();
         if !fences.is_sorted() {
             return Err(damaged(index_position, "the key index is not sorted"));
         }
-        Ok(Self { source, trailer, blocks, key_index_position, fences })
+        let offsets = entry.start..entry.end;
+        clip_blocks(&mut blocks, &offsets);
+        Ok(Self { source, trailer, file_start: header.start, offsets, blocks, key_index_position, fences })
     }
 
     /// Reads whole batches of at most `max_bytes` together, beginning with the first one whose last offset is `from` or
@@ -143,7 +152,7 @@ impl FileReader {
         for block in self.blocks_from(from).iter().filter(|block| block.max_append_time >= time) {
             let found = self.visit_frames(block, from, |(stored, _)| {
                 Ok(if stored.append_time >= time {
-                    ControlFlow::Break(stored.batch.base_offset().max(from))
+                    ControlFlow::Break(stored.batch.base_offset().max(from).max(self.offsets.start))
                 } else {
                     ControlFlow::Continue(())
                 })
@@ -153,6 +162,32 @@ impl FileReader {
             }
         }
         Ok(None)
+    }
+
+    /// The offset after the last batch that was appended at or before `time`, like all batches before it. `None` if the
+    /// first batch is later.
+    ///
+    /// # Errors
+    /// If a batch that is needed cannot be read.
+    pub fn end_at(&self, time: Timestamp) -> Result<Option<Offset>, FormatError> {
+        let mut last_offset = None;
+        for block in &self.blocks {
+            if block.max_append_time <= time && block.last_offset < self.offsets.end {
+                last_offset = Some(block.last_offset);
+                continue;
+            }
+            let later = self.visit_frames(block, self.offsets.start, |(stored, _)| {
+                if stored.append_time > time {
+                    return Ok(ControlFlow::Break(()));
+                }
+                last_offset = Some(stored.batch.last_offset());
+                Ok(ControlFlow::Continue(()))
+            })?;
+            if later.is_some() {
+                break;
+            }
+        }
+        Ok(last_offset.map(|last| Offset::new(last.get() + 1)))
     }
 
     /// The first record from `from` on with a create time of at least `time`.
@@ -179,13 +214,17 @@ impl FileReader {
     /// If a batch that is needed cannot be read.
     pub fn max_create_time(&self, from: Offset) -> Result<Option<TimestampedOffset>, FormatError> {
         let Some((first, rest)) = self.blocks_from(from).split_first() else { return Ok(None) };
-        let mut greatest = rest.iter().map(|block| block.max_create_time).max();
-        // The greatest time in the first block can be that of a record before `from`.
-        if Some(first.max_create_time) > greatest {
-            self.visit_records(first, from, greatest.unwrap_or(Timestamp::new(i64::MIN)), |record| {
-                greatest = greatest.max(Some(record.create_time));
-                ControlFlow::<()>::Continue(())
-            })?;
+        let (whole, clipped) =
+            rest.split_at(rest.partition_point(|block| block.last_offset < self.offsets.end));
+        let mut greatest = whole.iter().map(|block| block.max_create_time).max();
+        // The greatest time in the other blocks can be that of a record before `from`, or outside the range.
+        for block in iter::once(first).chain(clipped) {
+            if Some(block.max_create_time) > greatest {
+                self.visit_records(block, from, greatest.unwrap_or(Timestamp::new(i64::MIN)), |record| {
+                    greatest = greatest.max(Some(record.create_time));
+                    ControlFlow::<()>::Continue(())
+                })?;
+            }
         }
         greatest.map_or(Ok(None), |time| self.offset_at_create_time(time, from))
     }
@@ -223,7 +262,7 @@ impl FileReader {
         &self.blocks[self.blocks.partition_point(|block| block.last_offset < from)..]
     }
 
-    /// Reads a block, and calls `visit` with each frame whose last offset is `from` or later, until it breaks.
+    /// Reads a block, and calls `visit` with each frame of the range whose last offset is `from` or later, until it breaks.
     fn visit_frames<T>(
         &self,
         block: &Block,
@@ -239,6 +278,7 @@ impl FileReader {
                 return Err(damaged(position, "a batch does not match the sparse index"));
             }
             if last_offset >= from
+                && self.offsets.contains(&last_offset)
                 && let ControlFlow::Break(found) = visit(frame)?
             {
                 return Ok(Some(found));
@@ -263,7 +303,7 @@ impl FileReader {
             }
             for record in &batch.records(&Limits::default()).map_err(malformed)? {
                 let record = record.map_err(malformed)?;
-                if record.offset < from || record.timestamp < time {
+                if record.offset < from.max(self.offsets.start) || record.timestamp < time {
                     continue;
                 }
                 let flow =
@@ -276,15 +316,27 @@ impl FileReader {
         })
     }
 
-    /// Reads pages of the key index, and calls `visit` with the prefix and the base offset of each entry.
+    /// Reads pages of the key index, and calls `visit` with the prefix and the base offset of each entry in the
+    /// range.
     fn visit_keys(&self, pages: Range<usize>, mut visit: impl FnMut(u64, Offset)) -> Result<(), FormatError> {
+        // The index has only base offsets, and the first batch of the range can begin before it.
+        let mut base_offsets = Offset::default()..self.offsets.end;
+        if self.offsets.start > self.file_start {
+            let first = self.read_frames(self.offsets.start, Offset::MAX, 0)?;
+            let Some((first, _)) = first.first() else { return Ok(()) };
+            base_offsets.start = first.batch.base_offset();
+        }
         for page in pages {
             let (distance, len) = self.trailer.page(page);
             let position = self.key_index_position + distance;
             let part = read_bytes(&*self.source, position, len)?;
             let mut entries = verify_part(part, position, "the key index has a wrong checksum")?;
             while !entries.is_empty() {
-                visit(entries.get_u64_le(), Offset::new(entries.get_u64_le()));
+                let prefix = entries.get_u64_le();
+                let base_offset = Offset::new(entries.get_u64_le());
+                if base_offsets.contains(&base_offset) {
+                    visit(prefix, base_offset);
+                }
             }
         }
         Ok(())
@@ -311,6 +363,18 @@ fn take_blocks(index: &mut Bytes, trailer: &Trailer, end_position: u64) -> Optio
         && blocks.is_sorted_by(|a, b| a.last_offset < b.last_offset)
         && blocks.last()?.last_offset < trailer.end;
     is_valid.then_some(blocks)
+}
+
+/// Removes the blocks that cannot have a batch whose last offset is in `offsets`.
+fn clip_blocks(blocks: &mut Vec<Block>, offsets: &Range<Offset>) {
+    let mut count = blocks.partition_point(|block| block.last_offset < offsets.end);
+    // The next block ends after the range. It can begin inside it, unless it has a single batch.
+    let has_room = blocks[..count].last().is_none_or(|last| Some(last.last_offset) < offsets.end.prev());
+    if has_room && blocks.get(count).is_some_and(|next| next.large_batch_bytes().is_none()) {
+        count += 1;
+    }
+    blocks.truncate(count);
+    blocks.retain(|block| block.last_offset >= offsets.start);
 }
 
 fn read_bytes(source: &dyn ReadAt, position: u64, len: usize) -> Result<Bytes, FormatError> {

@@ -7,7 +7,7 @@ use crate::format::{
     BLOCK_BYTES, Block, FRAME_HEADER_BYTES, Header, PAGE_KEYS, Trailer, put_frame, put_part,
 };
 use crate::hash::key_prefix;
-use crate::{FileEntry, FileHasher, StoredBatch};
+use crate::{FileEntry, FileHasher, Place, StoredBatch};
 
 /// Encodes an archive file, batch by batch. The caller writes the bytes, and ends the file before
 /// [`FILE_BYTES_MAX`](crate::FILE_BYTES_MAX).
@@ -17,6 +17,7 @@ use crate::{FileEntry, FileHasher, StoredBatch};
 #[derive(Debug)]
 pub struct FileWriter {
     header: Header,
+    version: u64,
     hasher: FileHasher,
     /// Where the next frame begins.
     position: u64,
@@ -30,9 +31,11 @@ pub struct FileWriter {
 
 impl FileWriter {
     /// Begins a file for the offsets from `start` on. `version` is that of the manifest from which it is built.
+    /// Only the entry contains it, so that the name of a file does not depend on when it was built.
     pub fn new(partition: PartitionId, version: u64, start: Offset) -> Self {
         Self {
-            header: Header { partition, manifest_version: version, start },
+            header: Header { partition, start },
+            version,
             hasher: FileHasher::default(),
             position: Header::BYTES as u64,
             blocks: Vec::new(),
@@ -114,9 +117,10 @@ impl FileWriter {
         Some(FileEntry {
             size_bytes: self.size_bytes(),
             name: self.hasher.finish(),
+            place: Place::Local,
             start: self.header.start,
             end,
-            version: self.header.manifest_version,
+            version: self.version,
             record_count: self.record_count,
             first_append_time: self.first_append_time?,
             last_append_time: self.blocks.iter().map(|block| block.max_append_time).max()?,

@@ -16,6 +16,9 @@ use crate::rule::{Decision, Rule};
 /// A compiled policy.
 pub struct Policy {
     file: Arc<str>,
+    text: Box<str>,
+    /// `None` for the default model.
+    pub(crate) model_text: Option<String>,
     rules: Vec<Arc<Rule>>,
     engine: Engine,
 }
@@ -40,13 +43,25 @@ impl Policy {
         let lines::Lines { rules, links } = lines::read(&file, text, &model)?;
         let engine = Engine::new(model, &rules, &links, Roles::of(&file, &links)?)
             .map_err(|problem| PolicyError::new(&file, None, problem))?;
-        Ok(Self { file, rules, engine })
+        Ok(Self { file, text: text.into(), model_text: None, rules, engine })
     }
 
     /// The name of the policy file.
     #[must_use]
     pub fn file(&self) -> &str {
         &self.file
+    }
+
+    /// The text of the policy file.
+    #[must_use]
+    pub fn text(&self) -> &str {
+        &self.text
+    }
+
+    /// The text of the model file, if the policy was loaded with one.
+    #[must_use]
+    pub fn model_text(&self) -> Option<&str> {
+        self.model_text.as_deref()
     }
 
     /// The rules, in the order of the file.

@@ -150,7 +150,9 @@ impl PolicySource {
             (Some(path), Some(text)) => Model::parse(&path.display().to_string(), text)?,
             _ => Model::default(),
         };
-        Policy::parse(model, &self.policy_file.display().to_string(), &contents.policy)
+        let mut policy = Policy::parse(model, &self.policy_file.display().to_string(), &contents.policy)?;
+        policy.model_text.clone_from(&contents.model);
+        Ok(policy)
     }
 }
 

@@ -2,7 +2,7 @@
 
 use crate::Failure;
 use crate::loads::produce_request;
-use crate::report::{Report, load_average, seconds, thousands};
+use crate::report::{Report, load_average, megabytes, seconds, thousands};
 use crate::servers::{Servers, create_topic};
 use futures::stream::{self, StreamExt, TryStreamExt};
 use std::ops::Range;
@@ -192,8 +192,4 @@ impl Topic<'_> {
         let mut topic = self.client.unstable().describe_topic(self.name).await?;
         Ok(topic.partitions.pop().ok_or("the topic has no partition")?)
     }
-}
-
-fn megabytes(bytes: u64) -> String {
-    format!("{:.1} MB", bytes as f64 / 1e6)
 }

@@ -4,6 +4,7 @@
 //! server is a separate process of the real binary, which must be in the same directory as this one:
 //! `cargo build --profile dist -p varve -p varve-bench` creates both. `README.md` has the results.
 
+mod backup;
 mod compaction;
 mod groups;
 mod idle;
@@ -52,6 +53,8 @@ enum Benchmark {
     Groups,
     /// Compaction and reads by key on three servers.
     Compaction,
+    /// Backups, a restore, and reads from object storage on three servers.
+    Backup(backup::Options),
     /// Processor time for metrics.
     Telemetry,
     /// Other systems under the same loads: NATS JetStream, Redis streams, Apache Kafka.
@@ -100,6 +103,7 @@ fn run(args: &Args) -> Result<String, Failure> {
             Benchmark::Scale => scale::measure(&binary, &path, divisor).await,
             Benchmark::Groups => groups::measure(&binary, &path, divisor).await,
             Benchmark::Compaction => compaction::measure(&binary, &path, divisor).await,
+            Benchmark::Backup(options) => backup::measure(&options, &binary, &path, divisor).await,
             Benchmark::Telemetry => telemetry::measure(&binary, &path, divisor).await,
             Benchmark::Peers(options) => {
                 return peers::measure(&options, &binary, &path, divisor).await;

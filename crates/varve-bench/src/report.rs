@@ -113,6 +113,11 @@ fn micros(time: Duration) -> String {
     format!("{} µs", time.as_micros())
 }
 
+/// Formats a size.
+pub(crate) fn megabytes(bytes: u64) -> String {
+    format!("{:.1} MB", bytes as f64 / 1e6)
+}
+
 /// Formats a time in seconds.
 pub(crate) fn seconds(time: Duration) -> String {
     format!("{:.2} s", time.as_secs_f64())

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use tokio::task::JoinSet;
+use varve_authz::Authorizer;
 use varve_env::Env;
+use varve_env::store::Stores;
 use varve_net::PeerClient;
 use varve_replica::{CompactionLimits, Peers, RaftTiming};
 use varve_storage::Storage;
@@ -19,9 +21,11 @@ use crate::limits::CONSUME_BUDGET_BYTES;
 use crate::local_topics::{ReplicaChanges, TopicDefaults};
 use crate::memory_budget::MemoryBudget;
 use crate::metrics::{CompactionCounters, OpenStreams};
+use crate::remote::{probe_store, sweep_store};
 use crate::replicas::{self, FollowerLags, Reconciler, ReplicaStore};
 use crate::shards::Coordinator;
 use crate::shutdown::Shutdown;
+use crate::stores::{NodeStores, StoreTiming};
 use crate::topics::{ProducerIds, Topics};
 use crate::users::Users;
 
@@ -57,10 +61,13 @@ pub struct Broker {
     pub follower_lags: FollowerLags,
     /// The passes of compaction, for metrics.
     pub compaction: CompactionCounters,
+    /// The object stores.
+    pub stores: NodeStores,
     /// The consumer groups that this node coordinates, for metrics.
     pub group_metrics: GroupMetrics,
     /// A consumer group is deleted after this time without members and commits.
     pub group_retention: Duration,
+    pub(crate) authorizer: Option<Authorizer>,
     pub(crate) groups: Coordinator<Shard>,
     pub(crate) group_patterns: PatternCache,
     pub(crate) peers: Peers,
@@ -83,6 +90,8 @@ pub struct BrokerConfig {
     pub peer_client: PeerClient,
     /// Sends requests to nodes that may not belong to this cluster, without a peer connection.
     pub cluster_client: Arc<dyn ClusterClient>,
+    /// The node's policy, which backups include. `None` without access control.
+    pub authorizer: Option<Authorizer>,
     /// The node's health.
     pub health: NodeHealth,
     /// Signals that the node is about to stop.
@@ -95,6 +104,10 @@ pub struct BrokerConfig {
     pub retention_interval: Duration,
     /// The limits of compaction on this node.
     pub compaction_limits: CompactionLimits,
+    /// Opens object stores.
+    pub stores: Arc<dyn Stores>,
+    /// The timing of the periodic work on the cluster's store.
+    pub store_timing: StoreTiming,
     /// A consumer group is deleted after this time without members and commits.
     pub group_retention: Duration,
     /// Bytes of produce requests that are arriving or not yet answered.
@@ -105,12 +118,19 @@ impl Broker {
     /// Opens the node's partitions, and starts the background tasks. A partition that cannot be opened is logged, and
     /// tried again later.
     pub async fn start(config: BrokerConfig, tasks: &mut JoinSet<()>) -> Arc<Self> {
+        Self::start_components(config, tasks).await.start_coordination(tasks)
+    }
+
+    /// Starts everything that needs no handle of the broker.
+    pub(crate) async fn start_components(config: BrokerConfig, tasks: &mut JoinSet<()>) -> Self {
         let BrokerConfig { env, storage, view, peers, health, .. } = config;
         let changes = ReplicaChanges::new(&peers, &storage);
         let saving = replicas::resume_retention_time(env.clone(), storage.clone(), peers.clone()).await;
         tasks.spawn(saving.boxed());
         let forwarder = Forwarder::new(config.peer_client);
         let groups = Coordinator::new();
+        let stores =
+            NodeStores::new(config.stores, config.store_timing, &view.identity.cluster_id, &env.telemetry);
         let store = ReplicaStore {
             env: env.clone(),
             storage,
@@ -118,6 +138,7 @@ impl Broker {
             timing: config.timing,
             view: view.clone(),
             forwarder: forwarder.clone(),
+            stores: stores.clone(),
             group_shards: groups.opener(),
         };
         let reconciler = Reconciler::new(store, config.topic_defaults.clone(), changes.clone());
@@ -138,6 +159,10 @@ impl Broker {
             compaction.clone(),
         );
         tasks.spawn(compacting.boxed());
+        let moving =
+            replicas::move_files(view.clone(), topics.clone(), stores.clone(), config.retention_interval);
+        tasks.spawn(moving.boxed());
+        tasks.spawn(probe_store(view.clone(), stores.clone()).boxed());
         tasks.spawn(replicas::verify_archives(topics.clone()).boxed());
         tasks.spawn(replicas::run_initial_syncs(topics.clone(), changes.clone()).boxed());
         tasks.spawn(health.clone().run(view.clone(), topics.clone(), changes).boxed());
@@ -157,12 +182,11 @@ impl Broker {
         tasks.spawn(updating.boxed());
         let streams = OpenStreams::default();
         let follower_lags = FollowerLags::default();
-        let is_measured = env.telemetry.exposition().is_some();
-        if is_measured {
+        if env.telemetry.exposition().is_some() {
             tasks.spawn(follower_lags.clone().run(env.clone(), view.clone(), topics.clone()).boxed());
             tasks.spawn(streams.clone().run().boxed());
         }
-        let broker = Arc::new(Self {
+        Self {
             cpu_pool: CpuPool::new(env.blocking),
             users: Users::new(env.clone(), view.clone()),
             env,
@@ -176,18 +200,32 @@ impl Broker {
             streams,
             follower_lags,
             compaction,
+            stores,
             group_metrics,
             group_retention: config.group_retention,
             groups,
+            authorizer: config.authorizer,
             group_patterns: PatternCache::default(),
             peers,
             forwarder,
             cluster_client: config.cluster_client,
-        });
-        if is_measured {
+        }
+    }
+
+    /// Starts the tasks that send requests to the leaders of partitions.
+    pub(crate) fn start_coordination(self, tasks: &mut JoinSet<()>) -> Arc<Self> {
+        let broker = Arc::new(self);
+        tasks.spawn(sweep_store(Arc::clone(&broker)).boxed());
+        if broker.env.telemetry.exposition().is_some() {
             tasks.spawn(measure_groups(Arc::clone(&broker)).boxed());
         }
         broker
+    }
+
+    /// Returns a function that gives the bytes of memory with records from object stores, for metrics.
+    pub fn remote_cache_bytes(&self) -> impl Fn() -> usize + Send + Sync + use<> {
+        let peers = self.peers.clone();
+        move || peers.remote_cache_bytes()
     }
 
     /// Closes all partitions at once: they accept no more batches.

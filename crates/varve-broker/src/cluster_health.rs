@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use futures::{StreamExt, stream};
 use serde::{Deserialize, Serialize};
-use varve_controller::{Health, Metadata, PartitionCount, controller_voters_wanted};
+use varve_authz::{Action, Object};
+use varve_controller::{Health, LastBackup, Metadata, PartitionCount, controller_voters_wanted};
 use varve_types::{ApiError, NodeId, PartitionId, Timestamp};
 
 use crate::access::RequestContext;
@@ -28,6 +29,9 @@ const LAG_MS_MAX: u64 = 5_000;
 
 /// A shard of the consumer groups, or the share of a subject in it, causes a warning if it has this many percent of its limit.
 const SHARD_PERCENT_WARNING: usize = 80;
+
+/// A topic that is incomplete for this long causes a warning: its restore or branch was probably interrupted.
+const INCOMPLETE_WARNING_TIME: Duration = Duration::from_secs(3600);
 
 /// The health of the cluster.
 #[derive(Clone, Debug)]
@@ -66,6 +70,28 @@ pub struct NodeReport {
     pub leaderless: Vec<PartitionId>,
     /// The shards of the consumer groups that it leads.
     pub shards: Vec<ShardUsage>,
+    /// Its problems with object stores, in words that can follow its name.
+    pub store_problems: Vec<String>,
+    /// Bytes in the cluster's store, of the partitions that it leads.
+    pub remote_bytes: u64,
+    /// Bytes that are not copied from their backup yet, of the partitions that it leads.
+    pub restoring_bytes: u64,
+}
+
+/// The state of the cluster's store, of restores, and of backups.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StoreStatus {
+    /// The address of the cluster's store, if it has one.
+    pub url: Option<String>,
+    /// Descriptions of the problems that servers have with this store or with a backup, and of servers that have not
+    /// answered. The partitions that these lead are missing in the sizes.
+    pub problems: Vec<String>,
+    /// Bytes in the cluster's store. A file counts for each topic that shares it.
+    pub remote_bytes: u64,
+    /// Bytes of restored topics that are not copied from their backups yet.
+    pub restoring_bytes: u64,
+    /// The newest complete backup.
+    pub last_backup: Option<LastBackup>,
 }
 
 /// A replica that its node could not open.
@@ -117,7 +143,51 @@ impl Broker {
         let mut warnings = warnings(&state, self.view.metadata.append_time());
         warnings.extend(filled_shards(&reports, SHARD_PERCENT_WARNING..100));
         warnings.extend(reports.iter().flat_map(|report| &report.shards).filter_map(filled_share));
+        warnings.extend(reports.iter().flat_map(|report| store_problems(&state, report)));
+        warnings.truncate(LISTED_MAX);
         ClusterHealth { summary, controller_leader, reports, problems, warnings }
+    }
+
+    /// Describes the cluster's store, from the reports of all live nodes.
+    ///
+    /// # Errors
+    /// `PERMISSION_DENIED`; if the controller has no leader.
+    pub async fn describe_store(&self, ctx: &RequestContext) -> Result<StoreStatus, ApiError> {
+        ctx.authorize_object(Action::Admin, Object::Cluster).await?;
+        self.topics.barrier().await?;
+        let mut reports = self.other_reports().await;
+        reports.insert(self.view.this(), Ok(self.node_report().await));
+        let state = self.view.state();
+        let mut status = StoreStatus {
+            url: state.store().map(str::to_owned),
+            problems: Vec::new(),
+            remote_bytes: 0,
+            restoring_bytes: 0,
+            last_backup: state.last_backup().cloned(),
+        };
+        for (node, report) in reports {
+            match report {
+                Ok(report) => {
+                    status.problems.extend(store_problems(&state, &report));
+                    status.remote_bytes = status.remote_bytes.saturating_add(report.remote_bytes);
+                    status.restoring_bytes = status.restoring_bytes.saturating_add(report.restoring_bytes);
+                }
+                Err(error) => {
+                    status.problems.push(format!(
+                        "{} has not answered: {}",
+                        server(&state, node),
+                        error.message
+                    ));
+                }
+            }
+        }
+        // A partition without a leader may still need its backup.
+        let leaderless = state.health(&self.view.liveness()).leaderless.count;
+        if leaderless > 0 {
+            status.problems.push(format!("the sizes leave out partitions without a leader: {leaderless}"));
+        }
+        status.problems.truncate(LISTED_MAX);
+        Ok(status)
     }
 
     /// The part of this node's health that only the node itself can report.
@@ -156,6 +226,9 @@ impl Broker {
             damaged,
             leaderless: self.topics.lost_leaderships(),
             shards: self.shard_usage(),
+            store_problems: self.stores.problems(),
+            remote_bytes: self.topics.sum_of_led(|archive| archive.remote_bytes),
+            restoring_bytes: self.topics.sum_of_led(|archive| archive.restoring_bytes),
         }
     }
 
@@ -291,9 +364,21 @@ impl HealthInput<'_> {
     }
 
     fn server(&self, node: NodeId) -> String {
-        let name = self.metadata.node(node).map_or("", |node| node.name.as_str());
-        format!("server {node} ({name})")
+        server(self.metadata, node)
     }
+}
+
+fn server(metadata: &Metadata, node: NodeId) -> String {
+    let name = metadata.node(node).map_or("", |node| node.name.as_str());
+    format!("server {node} ({name})")
+}
+
+fn store_problems(metadata: &Metadata, report: &NodeReport) -> Vec<String> {
+    report
+        .store_problems
+        .iter()
+        .map(|problem| format!("{} {problem}", server(metadata, report.node)))
+        .collect()
 }
 
 /// Describes the shards of the consumer groups whose size, in percent of the limit, is in a range.
@@ -332,8 +417,8 @@ fn first_names(names: impl Iterator<Item = String>, count: usize) -> String {
     names.join(", ")
 }
 
-/// One warning for each server in maintenance, and for each topic whose replication factor is greater than the number
-/// of servers.
+/// One warning for each server in maintenance, for each topic that stays incomplete, and for each topic whose
+/// replication factor is greater than the number of servers.
 fn warnings(metadata: &Metadata, now: Timestamp) -> Vec<String> {
     let in_maintenance = metadata.nodes().filter_map(|node| {
         let left_ms = node.maintenance_end(now)?.get().abs_diff(now.get());
@@ -349,7 +434,16 @@ fn warnings(metadata: &Metadata, now: Timestamp) -> Vec<String> {
         let factor = topic.replication_factor;
         format!("topic {name} has replication factor {factor}, but the cluster has only {servers}")
     });
-    in_maintenance.chain(described).take(LISTED_MAX).collect()
+    let incomplete = metadata.topics().filter(|(_, topic)| topic.is_incomplete).filter_map(|(name, topic)| {
+        let age = Duration::from_millis(now.get().saturating_sub(topic.created_ms.get()).try_into().ok()?);
+        (age >= INCOMPLETE_WARNING_TIME).then(|| {
+            format!(
+                "topic {name} has been incomplete for {}: repeat the restore or branch that created it, or delete it",
+                rough(age)
+            )
+        })
+    });
+    in_maintenance.chain(incomplete).chain(described).take(LISTED_MAX).collect()
 }
 
 /// A duration in one unit, rounded down.
@@ -403,6 +497,9 @@ mod tests {
             damaged: Vec::new(),
             leaderless: Vec::new(),
             shards: Vec::new(),
+            store_problems: Vec::new(),
+            remote_bytes: 0,
+            restoring_bytes: 0,
         };
         let input = HealthInput {
             metadata: &Metadata::default(),

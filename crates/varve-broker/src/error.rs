@@ -4,7 +4,8 @@ use std::fmt;
 use std::time::Duration;
 
 use varve_controller::MetadataError;
-use varve_replica::{OpenReplicaError, ProduceError, RaftGroupError, ReadError};
+use varve_env::store::{StoreError, StoreErrorKind};
+use varve_replica::{ArchiveWorkError, OpenReplicaError, ProduceError, RaftGroupError, ReadError};
 use varve_storage::{Damage, OpenError, StopReason};
 use varve_types::{ApiError, BatchError, BuildError, NodeId, Offset, PushError, Reason, meta};
 
@@ -57,6 +58,52 @@ pub(crate) fn read_error(error: ReadError, at: impl fmt::Display) -> ApiError {
         }
         ReadError::Stopped(_) => ApiError::new(Reason::StorageStopped, message),
         ReadError::Io { .. } => file_error(&message),
+        // Whatever the cause, a reader can only wait until an operator has repaired the store.
+        ReadError::Store(_) => ApiError::new(Reason::StoreUnavailable, message),
+        ReadError::NotCached(_) => ApiError::new(Reason::StoreUnavailable, message).with(LOADING, true),
+    }
+}
+
+/// Marks the error of a read whose records are being loaded from a store.
+const LOADING: &str = "loading";
+
+/// Whether a read has only failed because its records are being loaded from a store, on this node or on another one.
+pub(crate) fn is_loading(error: &ApiError) -> bool {
+    error.reason == Reason::StoreUnavailable && error.get(LOADING).is_some()
+}
+
+/// A failed call of an object store. Where a missing or damaged object means more than this, such as in a backup, the
+/// caller handles these kinds first.
+#[must_use]
+pub fn store_error(error: StoreError) -> ApiError {
+    ApiError::new(store_reason(error.kind), error.message)
+}
+
+fn store_reason(kind: StoreErrorKind) -> Reason {
+    match kind {
+        StoreErrorKind::Denied | StoreErrorKind::Invalid => Reason::StoreRejected,
+        StoreErrorKind::Unavailable | StoreErrorKind::NotFound | StoreErrorKind::Corrupt => {
+            Reason::StoreUnavailable
+        }
+    }
+}
+
+/// Failed work on the archive of a partition. The message begins with the location `at`.
+pub(crate) fn archive_work_error(error: ArchiveWorkError, at: impl fmt::Display) -> ApiError {
+    let message = format!("{at}: {error}");
+    match error {
+        ArchiveWorkError::Store(error) | ArchiveWorkError::Read(ReadError::Store(error)) => {
+            ApiError::new(store_reason(error.kind), message)
+        }
+        ArchiveWorkError::Read(error) => read_error(error, at),
+        ArchiveWorkError::NotLeader { leader } => not_leader(message, leader),
+        ArchiveWorkError::TooManyFiles => quota("partition-files", message),
+        ArchiveWorkError::NotEmpty => ApiError::new(Reason::ChangeRefused, message),
+        // As after a change of the leader, the request can be repeated.
+        ArchiveWorkError::NoMajority => ApiError::new(Reason::NoLeader, message),
+        error if error.is_interruption() => ApiError::new(Reason::NoLeader, message),
+        // This node cannot read or write a file.
+        _ => ApiError::new(Reason::StorageStopped, message),
     }
 }
 
@@ -73,6 +120,9 @@ pub(crate) fn metadata_error(error: MetadataError) -> ApiError {
         MetadataError::TopicName(topic) | MetadataError::InternalTopic(topic) => {
             ApiError::new(Reason::InvalidTopicName, message).with(meta::TOPIC, topic)
         }
+        // Clients treat it like a new topic whose partitions have no leaders yet.
+        MetadataError::TopicIncomplete(_) => ApiError::new(Reason::NoLeader, message),
+        MetadataError::TooManyOrigins => quota("cluster-topic-origins", message),
         MetadataError::NoPartition | MetadataError::FewerPartitions { .. } => invalid("partitions", message),
         MetadataError::ProducerName | MetadataError::UserName => invalid("name", message),
         MetadataError::TooManyPartitions { .. } => quota("cluster-partitions", message),
@@ -80,6 +130,10 @@ pub(crate) fn metadata_error(error: MetadataError) -> ApiError {
             quota("cluster-named-producers", message)
         }
         MetadataError::CompactionLags { .. } => invalid("settings.max_compaction_lag_ms", message),
+        MetadataError::RemoteStorageWithCompaction | MetadataError::NoStore => {
+            invalid("settings.remote_storage", message)
+        }
+        MetadataError::StoreInUse(_) => ApiError::new(Reason::ChangeRefused, message),
         MetadataError::SettingsTooLong => quota("cluster-settings-without-effect", message),
         MetadataError::TooManyProducersOfSubject { .. } => quota("subject-named-producers", message),
         MetadataError::ProducerOwned { .. } | MetadataError::NodeNameRemoved(_) => {

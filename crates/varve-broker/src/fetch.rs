@@ -8,6 +8,7 @@
 mod key_search;
 mod local_replica;
 mod memory;
+mod store_wait;
 mod stream;
 
 pub use key_search::{NewestRecord, NewestRequest};
@@ -35,16 +36,18 @@ use varve_types::{
 
 use self::key_search::KeyFilter;
 use self::local_replica::barrier;
+use self::store_wait::StoreWait;
 use crate::access::{Permission, RequestContext};
 use crate::broker::Broker;
 use crate::cpu_pool::Effort;
-use crate::error::overloaded;
+use crate::error::{is_loading, overloaded};
 use crate::forward::{BrokerRequest, LogEnd, LogRange, RemoteReplica};
 pub use crate::forward::{OutOfRange, ReadStart, Tail};
 use crate::limits::{FRESHNESS_TIMEOUT, READ_MEMORY_TIMEOUT, RECORD_OVERHEAD_BYTES, UNPACKED_BYTES_MAX};
 use crate::local_topics::TopicPartition;
 use crate::memory_budget::{ClientBudget, MemoryPermit};
 use crate::route::{Route, Router};
+use crate::shutdown::Shutdown;
 
 /// Pause before the leader is asked whether a read with `until_time` has ended. Meanwhile the read gets records that
 /// were being committed.
@@ -147,6 +150,7 @@ pub struct Reader {
     fetched: VecDeque<StoredBatch>,
     /// Records that are being returned: those of the first of these batches, or a part of them.
     unpacked: Option<UnpackedBatch>,
+    store_wait: StoreWait,
 }
 
 #[derive(Debug)]
@@ -209,11 +213,13 @@ impl Source {
         from: Offset,
         until: Option<Offset>,
         bytes_max: usize,
+        store_wait: &mut StoreWait,
     ) -> Result<BoundedRead, ApiError> {
         match self {
             Self::Local { replica, .. } if from > replica.progress().high_watermark => Ok(BoundedRead::EMPTY),
             Self::Local { replica, .. } => {
-                replica.read_within(from, until, bytes_max).await.map_err(|error| target.read_error(error))
+                let read = replica.read_within(from, until, bytes_max).await;
+                read.map_err(|error| store_wait.read_error(target, replica, error))
             }
             // The other node compares `from` with its high watermark, which may be newer than the one that is known
             // here.
@@ -278,6 +284,7 @@ impl Broker {
             ended: false,
             fetched: VecDeque::new(),
             unpacked: None,
+            store_wait: StoreWait::default(),
         })
     }
 
@@ -457,8 +464,8 @@ impl Reader {
     }
 
     /// Reads the next piece of at most `bytes_max`, as far as `memory` has room, or one larger record or batch if
-    /// `memory` admits it. The piece is empty if it does not, if the log has no more records, or if the read has reached
-    /// a bound.
+    /// `memory` admits it. The piece is empty if it does not, if the log has no more records, if the read has reached a
+    /// bound, or if the records are being loaded from a store. Only [`Reader::wait`] waits for that.
     ///
     /// # Errors
     /// If the records cannot be read.
@@ -470,11 +477,16 @@ impl Reader {
         if let Some(filter) = &mut self.key_filter {
             filter.began = Instant::now();
         }
-        if !self.has_ended() {
-            match self.as_batches {
-                true => batches = self.take_batches(bytes_max, memory).await?,
-                false => records = self.take_records(bytes_max, memory).await?,
-            }
+        let from = self.next;
+        let taken = match self.as_batches {
+            _ if self.has_ended() => Ok(()),
+            true => self.take_batches(bytes_max, memory).await.map(|taken| batches = taken),
+            false => self.take_records(bytes_max, memory).await.map(|taken| records = taken),
+        };
+        match taken {
+            Ok(()) => self.store_wait = StoreWait::default(),
+            Err(error) if is_loading(&error) => self.store_wait.record_miss(self.next > from),
+            Err(error) => return Err(error),
         }
         if memory.is_lacking() {
             // Many reads can wait for memory, and must not keep their batches meanwhile.
@@ -488,11 +500,24 @@ impl Reader {
         Ok(piece)
     }
 
-    /// Reads a piece for a single response.
+    /// Reads a piece for a single response. Waits for records that are in a store.
     async fn read_single(&mut self, budget: &ClientBudget) -> Result<Piece, ApiError> {
         let mut memory = ReadMemory::for_piece(budget);
         loop {
+            let from = self.next;
             let piece = self.read(usize::MAX, &mut memory).await?;
+            // A search could pass any number of files, so it returns its progress.
+            let has_searched = self.key_filter.is_some() && self.next > from;
+            if self.store_wait.is_loading() && !has_searched {
+                drop(memory);
+                tokio::select! {
+                    biased;
+                    () = self.broker.shutdown.begun() => return Err(Shutdown::error()),
+                    loaded = Box::pin(self.store_wait.wait(&self.target)) => loaded?,
+                }
+                memory = ReadMemory::for_piece(budget);
+                continue;
+            }
             if !memory.is_lacking() {
                 return Ok(Piece { memory: memory.into_permit(), ..piece });
             }
@@ -506,15 +531,22 @@ impl Reader {
     /// be cancelled.
     ///
     /// # Errors
-    /// If the topic is deleted, the policy forbids the read, or the replica stops.
+    /// If the topic is deleted, the policy forbids the read, the replica stops, or a store does not send the records.
     pub async fn wait(&mut self) -> Result<(), ApiError> {
         let topic = Arc::clone(&self.target.topic);
         let until = self.source_until();
+        let more = async {
+            match self.store_wait.is_loading() {
+                // Boxed, because most reads never need memory for this.
+                true => Box::pin(self.store_wait.wait(&self.target)).await,
+                false => self.source.wait_for(&self.target, self.next, until).await,
+            }
+        };
         tokio::select! {
             biased;
             () = topic.deleted() => Err(topic.deleted_error()),
             denied = self.permission.until_denied() => Err(denied),
-            more = self.source.wait_for(&self.target, self.next, until) => more,
+            more = more => more,
             () = self.broker.wait_for_end(&self.ctx, &self.target, self.next, self.until_time) => {
                 self.ended = true;
                 Ok(())
@@ -715,11 +747,13 @@ impl Reader {
         }
         let until = self.source_until();
         loop {
-            let read = match self.source.read(&self.target, self.next, until, bytes_max).await {
-                Ok(read) => read,
-                // Boxed, because most reads never need memory for this.
-                Err(error) => Box::pin(self.change_source(error, bytes_max)).await?,
-            };
+            let read =
+                match self.source.read(&self.target, self.next, until, bytes_max, &mut self.store_wait).await
+                {
+                    Ok(read) => read,
+                    // Boxed, because most reads never need memory for this.
+                    Err(error) => Box::pin(self.change_source(error, bytes_max)).await?,
+                };
             match read {
                 BoundedRead::Batches(batches) => return Ok(batches),
                 BoundedRead::TooLarge { bytes, .. } if bytes > bytes_max && memory.admit(bytes) => {

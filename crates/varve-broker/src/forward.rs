@@ -5,6 +5,7 @@
 //! and the encoded batches. `docs/peer-protocol.md` describes them.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -18,7 +19,8 @@ use tokio::time::timeout;
 use varve_env::telemetry::TraceContext;
 use varve_net::{Payload, PeerAnswer, PeerClient, PeerLane, PeerUnreachable};
 use varve_replica::{
-    Acks, ArchiveStatus, Consistency, Newest, Partition, Produce, Produced, Progress, Searched, Start,
+    Acks, ArchiveStatus, BatchId, Consistency, MarkId, Newest, Partition, Produce, Produced, Progress,
+    Searched, Start,
 };
 use varve_storage::{BoundedRead, StoredBatch};
 use varve_types::{ApiError, Batch, Index, NodeId, Offset, PartitionId, Reason, Term, Timestamp};
@@ -77,8 +79,56 @@ pub(crate) enum BrokerRequest<G = ()> {
     /// Compare these committed offsets with the logs of their partitions, which the receiver leads. The answer is an
     /// `Option` of a position for each.
     Positions { partitions: Vec<(PartitionId, Option<Offset>)> },
+    /// Work on the archive of a partition that the receiver leads. The answer is an [`ArchiveAnswer`].
+    Archive { partition: PartitionId, request: ArchiveRequest },
+    /// Try an object store: read the object `read`, and write and delete the object `write`. The answer is `()`.
+    TryStore { url: String, read: String, write: Option<String> },
     /// Report the node's health. The answer is a [`NodeReport`](crate::cluster_health::NodeReport).
     Health,
+}
+
+/// A call of the method of [`Partition`] that has the same name. Stores are named by their addresses.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum ArchiveRequest {
+    /// The answer is [`ArchiveAnswer::Mark`].
+    Mark,
+    /// The answer is [`ArchiveAnswer::BatchId`].
+    BatchIdBefore { mark: MarkId, end: Offset },
+    /// The body has the file's entry. The answer is [`ArchiveAnswer::File`].
+    BackUpFile { mark: MarkId, store: String },
+    /// The answer is [`ArchiveAnswer::File`].
+    BackUpTail { mark: MarkId, offsets: Range<Offset>, store: String },
+    /// The answer is [`ArchiveAnswer::Step`].
+    ArchiveStep { until: Option<Timestamp>, end: Option<Offset> },
+    /// The body has the log. The answer is [`ArchiveAnswer::Imported`].
+    Import { until: Option<Timestamp> },
+    /// The answer is [`ArchiveAnswer::Log`].
+    ArchivedLog,
+}
+
+/// The head of the answer to an [`ArchiveRequest`].
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum ArchiveAnswer {
+    /// The body has the log.
+    Mark {
+        id: MarkId,
+        end: Offset,
+        tail_bytes: u64,
+    },
+    BatchId(Option<BatchId>),
+    /// The body has the entry of the file that was uploaded.
+    File,
+    /// The body has the log once the archive has reached `end`, and is empty before.
+    Step {
+        end: Option<Offset>,
+    },
+    Imported {
+        end: Offset,
+    },
+    /// The body has the log.
+    Log,
 }
 
 /// Where a read begins, and how current the replica must be.
@@ -263,8 +313,14 @@ pub struct ReplicaSize {
 /// The size of a replica's archive, and what is left to compact.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ArchiveSummary {
-    /// Bytes of the archive; 0 if there is none.
+    /// Bytes of the archive on the disk; 0 if there is none.
     pub size_bytes: u64,
+    /// Bytes of the files in the cluster's store. They are not part of the size.
+    pub remote_bytes: u64,
+    /// Bytes of the files that are still in a backup. They are not part of the size.
+    pub restoring_bytes: u64,
+    /// The offset before which compaction may have removed records.
+    pub clean_end: Offset,
     /// Files that the replica lacks, or that are damaged.
     pub missing_files: usize,
     /// Bytes of the records that are not compacted yet.
@@ -277,6 +333,9 @@ impl ArchiveSummary {
     fn of(status: &ArchiveStatus) -> Self {
         Self {
             size_bytes: status.size_bytes,
+            remote_bytes: status.remote_bytes,
+            restoring_bytes: status.restoring_bytes,
+            clean_end: status.clean_end,
             missing_files: status.missing_files,
             dirty_bytes: status.dirty_bytes,
             pass_percent: status.pass_progress.map(|progress| (progress * 100.0) as u32),
@@ -381,6 +440,19 @@ impl Forwarder {
             Ok(Err(error)) => Err(unknown_if_arrived(&error)),
             Err(_) => Err(timed_out(format!("node {node}"), time_max)),
         }
+    }
+
+    /// Sends a request that can be repeated, and may take long. The caller limits the time. Returns the head and the body
+    /// of the answer.
+    pub(crate) async fn call_with_body<T: DeserializeOwned>(
+        &self,
+        node: NodeId,
+        request: &BrokerRequest,
+        body: Bytes,
+    ) -> Result<(T, Bytes), ApiError> {
+        let payload = Payload::new(vec![encode_head(request).into(), body]);
+        let answer = self.client.call(node.get(), PeerLane::Other, payload).await;
+        decode_answer(node, answer.map_err(|error| unreachable(&error))?)
     }
 
     /// Reads from another node.
@@ -495,7 +567,8 @@ impl Forwarder {
         query: &NewestQuery,
     ) -> Result<Newest, ApiError> {
         let request = BrokerRequest::FindNewest { partition, query: query.clone() };
-        Ok(self.read(node, &request, FRESHNESS_TIMEOUT + READ_TIMEOUT).await?.0)
+        // It may wait for a store, and must not delay reads of recent records meanwhile.
+        Ok(self.read_on(PeerLane::Other, node, &request, FRESHNESS_TIMEOUT + READ_TIMEOUT).await?.0)
     }
 
     /// Begins a read of another node's replica. Returns the replica and the offset at which the read begins.
@@ -507,8 +580,10 @@ impl Forwarder {
     ) -> Result<(RemoteReplica, Offset), ApiError> {
         let partition = target.id();
         let request = BrokerRequest::BeginRead { partition, start: start.clone() };
+        // A search by time may wait for a store.
+        let lane = if matches!(start.at, Start::Time(_)) { PeerLane::Other } else { PeerLane::Fetch };
         let (BeginReadAnswer { next, range }, _) =
-            self.read(node, &request, FRESHNESS_TIMEOUT + READ_TIMEOUT).await?;
+            self.read_on(lane, node, &request, FRESHNESS_TIMEOUT + READ_TIMEOUT).await?;
         let forwarder = self.clone();
         let range = watch::Sender::new(range);
         Ok((RemoteReplica { forwarder, node, partition, range, poll: None, received: None }, next))

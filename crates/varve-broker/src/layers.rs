@@ -7,12 +7,13 @@ use std::path::{Path, PathBuf};
 use regex::Regex;
 
 /// The layers, from the bottom. A module may only use those that are listed before it, except in its tests.
-const LAYERS: [&[&str]; 6] = [
-    &["limits", "shutdown", "metrics", "error", "access", "memory_budget", "cpu_pool"],
+const LAYERS: [&[&str]; 7] = [
+    &["limits", "shutdown", "metrics", "error", "access", "memory_budget", "cpu_pool", "stores"],
     &["cluster", "users"],
     &["local_topics", "forward", "health", "replicas"],
     &["topics", "route", "produce", "fetch", "admin"],
     &["shards", "groups"],
+    &["archive_requests", "remote", "import", "backup", "branch"],
     &["cluster_health", "broker", "peer_service"],
 ];
 

@@ -8,6 +8,9 @@
 
 pub mod access;
 mod admin;
+mod archive_requests;
+pub mod backup;
+mod branch;
 mod broker;
 pub mod cluster;
 mod cluster_health;
@@ -17,6 +20,7 @@ pub mod fetch;
 mod forward;
 pub mod groups;
 mod health;
+mod import;
 #[cfg(test)]
 mod layers;
 pub mod limits;
@@ -25,10 +29,12 @@ mod memory_budget;
 pub mod metrics;
 mod peer_service;
 pub mod produce;
+mod remote;
 pub mod replicas;
 mod route;
 mod shards;
 mod shutdown;
+mod stores;
 #[cfg(test)]
 mod test_cluster;
 pub mod topics;
@@ -36,12 +42,15 @@ pub mod users;
 
 pub use access::{Principal, RequestContext};
 pub use admin::PartitionDescription;
+pub use branch::{BranchRequest, Branched, Lineage};
 pub use broker::{Broker, BrokerConfig};
 pub use cluster::ClusterError;
-pub use cluster_health::{ClusterHealth, NodeReport, UnopenedReplica};
+pub use cluster_health::{ClusterHealth, NodeReport, StoreStatus, UnopenedReplica};
 pub use cpu_pool::{CpuPool, Effort};
 pub use forward::{ArchiveSummary, ReplicaSize};
 pub use health::{Check, Checks, NodeHealth};
 pub use memory_budget::{ClientBudget, MemoryBudget, MemoryPermit, ReceiveLimit, with_memory};
 pub use peer_service::PeerService;
+pub use remote::StoreAccess;
 pub use shutdown::Shutdown;
+pub use stores::{NodeStores, StoreTiming};

@@ -175,6 +175,15 @@ async fn serve(
             encode_answer(broker.serve_group(&target, &group, request).await?)
         }
         BrokerRequest::Positions { partitions } => encode_answer(broker.positions(partitions).await),
+        BrokerRequest::Archive { partition, request } => {
+            let (target, replica) = local_replica(broker, partition)?;
+            // Boxed, so that the futures of all other requests stay small.
+            let (head, body) = broker.serve_archive(&target, &replica, request, body).boxed().await?;
+            Payload::new(vec![encode_head(&Ok::<_, ()>(head)).into(), body])
+        }
+        BrokerRequest::TryStore { url, read, write } => {
+            broker.try_store_here(&url, &read, write.as_deref()).boxed().await.map(encode_answer)?
+        }
         BrokerRequest::Health => encode_answer(broker.node_report().await),
     })
 }
@@ -225,7 +234,7 @@ async fn append(
     Ok(encode_answer(local_outcome(target, size, outcome).await.map_err(|failed| failed.error)?))
 }
 
-/// Reads batches for another node.
+/// Reads batches for another node. If they have to be loaded from a store, that node gets an error at once, and asks again.
 async fn fetch(
     target: &TopicPartition,
     replica: &Partition,
@@ -279,7 +288,8 @@ async fn fetch_key(
         memory.wait().await;
         memory.count(query.bytes_max);
     }
-    let (read, position) = read_key(&broker.cpu_pool, &PEER_CONTEXT, target, replica, &query).await?;
+    let step = read_key(&broker.cpu_pool, &PEER_CONTEXT, replica, &query).await;
+    let (read, position) = step.map_err(|error| target.read_error(error))?;
     let (batches, too_large) = match read {
         BoundedRead::Batches(batches) => (batches, None),
         BoundedRead::TooLarge { bytes, append_time } => (Vec::new(), Some((bytes, append_time))),

@@ -500,10 +500,9 @@ mod tests {
 
     /// A cluster with this second node. The metadata name no leader of the partition.
     async fn cluster_with(other: &OtherNode) -> (TestCluster, TopicPartition) {
-        let mut cluster = TestCluster::start(1).await;
-        let broker = cluster.brokers.values_mut().next().unwrap();
-        let this = broker.view.this();
-        Arc::get_mut(broker).unwrap().forwarder = forwarder_over(this, other.clone());
+        let connect =
+            |broker: &mut Broker| broker.forwarder = forwarder_over(broker.view.this(), other.clone());
+        let cluster = TestCluster::start_with(1, connect).await;
         let topics = &cluster.any().topics;
         for command in [register("node-2"), create_topic("events", 1, 1, vec![NodeId::new(2)])] {
             within(topics.change_metadata(command)).await.unwrap();

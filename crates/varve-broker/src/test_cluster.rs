@@ -14,6 +14,7 @@ use varve_authz::{Authorizer, Model, Policy};
 use varve_controller::{Command, FeatureLevel, TopicSettings};
 use varve_env::disk::FaultyDisk;
 use varve_env::net::BoxStream;
+use varve_env::store::MemoryStores;
 use varve_env::telemetry::Telemetry;
 use varve_env::{Env, SeededEntropy};
 use varve_net::{OpenGate, PeerClient, PeerHandler, PeerIdentity, PeerNetwork, serve_peer};
@@ -35,7 +36,7 @@ use crate::forward::Forwarder;
 use crate::local_topics::{Replica, TopicDefaults, TopicPartition};
 use crate::replicas::ReplicaStore;
 use crate::topics::NewTopic;
-use crate::{Broker, BrokerConfig, NodeHealth, Principal, RequestContext, Shutdown};
+use crate::{Broker, BrokerConfig, NodeHealth, Principal, RequestContext, Shutdown, StoreTiming};
 
 const DEADLINE: Duration = Duration::from_secs(60);
 
@@ -54,6 +55,8 @@ pub(crate) struct TestCluster {
     /// The network of the Raft groups.
     pub(crate) network: MemoryNetwork,
     pub(crate) client: Arc<TestClient>,
+    /// The object stores of all nodes.
+    pub(crate) stores: MemoryStores,
     _tasks: JoinSet<()>,
 }
 
@@ -184,6 +187,12 @@ impl TestCluster {
     pub(crate) const SECOND_TIME: Timestamp = Timestamp::new(7);
 
     pub(crate) async fn start(count: u64) -> Self {
+        Self::start_with(count, |_| {}).await
+    }
+
+    /// The same, with a change of each broker before it is shared.
+    pub(crate) async fn start_with(count: u64, change: impl Fn(&mut Broker)) -> Self {
+        let stores = MemoryStores::new(1, Env::real().clock);
         let network = MemoryNetwork::new(Arc::new(SeededEntropy::new(1)));
         let voters: BTreeSet<NodeId> = (1..=count).map(NodeId::new).collect();
         let disks: BTreeMap<_, _> = voters.iter().map(|node| (*node, FaultyDisk::new(node.get()))).collect();
@@ -191,7 +200,7 @@ impl TestCluster {
         let mut tasks = JoinSet::new();
         let client = Arc::<TestClient>::default();
         for (node, disk) in &disks {
-            configs.push(config(&network, &client, *node, disk, &voters).await);
+            configs.push(config(&network, &client, &stores, *node, disk, &voters).await);
         }
         // All voters start an election. After split votes, the first one can take longer than a command waits.
         until("the controller has a leader", async || configs[0].view.controller_leader()).await;
@@ -202,9 +211,11 @@ impl TestCluster {
         let storages = configs.iter().map(|config| (config.view.this(), config.storage.clone())).collect();
         let mut brokers = BTreeMap::new();
         for config in configs {
-            brokers.insert(config.view.this(), Broker::start(config, &mut tasks).await);
+            let mut broker = Broker::start_components(config, &mut tasks).await;
+            change(&mut broker);
+            brokers.insert(broker.view.this(), broker.start_coordination(&mut tasks));
         }
-        Self { brokers, disks, storages, network, client, _tasks: tasks }
+        Self { brokers, disks, storages, network, client, stores, _tasks: tasks }
     }
 
     pub(crate) fn any(&self) -> &Arc<Broker> {
@@ -228,6 +239,7 @@ impl TestCluster {
             timing: RaftTiming::default(),
             view: broker.view.clone(),
             forwarder: broker.forwarder.clone(),
+            stores: broker.stores.clone(),
         }
     }
 
@@ -299,6 +311,7 @@ impl TestCluster {
 async fn config(
     network: &MemoryNetwork,
     client: &Arc<TestClient>,
+    stores: &MemoryStores,
     node: NodeId,
     disk: &FaultyDisk,
     voters: &BTreeSet<NodeId>,
@@ -328,6 +341,7 @@ async fn config(
         addresses: addresses.clone(),
     };
     BrokerConfig {
+        authorizer: None,
         env,
         storage,
         view,
@@ -348,6 +362,8 @@ async fn config(
         timing,
         retention_interval: Duration::from_secs(3600),
         compaction_limits: CompactionLimits::default(),
+        stores: Arc::new(stores.clone()),
+        store_timing: StoreTiming::default(),
         group_retention: Duration::from_secs(3600),
         produce_bytes_in_flight_max: 1 << 20,
     }

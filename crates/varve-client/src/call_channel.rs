@@ -12,10 +12,11 @@ use http_body_util::BodyExt;
 use tonic::body::Body;
 use tonic::client::Grpc;
 use tonic::transport::Channel;
-use tonic::{Code, Status};
+use tonic::{Code, Status, Streaming};
 use tower::Service;
 use varve_api::headers::{CLUSTER, DESCRIBE_ONLY, FORWARD, FORWARD_NEVER};
 use varve_api::limits::MESSAGE_BYTES_MAX;
+use varve_api::prost::Message;
 use varve_api::{ProstCodec, Rpc, with_end_callback};
 use varve_env::telemetry::{KeyValue, Span, SpanKind, Spans, TraceContext};
 
@@ -74,12 +75,30 @@ impl CallChannel {
 
     /// Sends a request to its RPC, and waits for the response.
     pub(crate) async fn send<R: Rpc>(self, request: R) -> Result<tonic::Response<R::Response>, Status> {
+        let path = PathAndQuery::from_static(R::PATH);
+        self.ready().await?.unary(tonic::Request::new(request), path, ProstCodec::default()).await
+    }
+
+    /// Sends a request to the RPC at `path`, which answers with a stream.
+    pub(crate) async fn open_stream<R, M>(
+        self,
+        path: &'static str,
+        request: R,
+    ) -> Result<tonic::Response<Streaming<M>>, Status>
+    where
+        R: Message + 'static,
+        M: Message + Default + 'static,
+    {
+        let path = PathAndQuery::from_static(path);
+        self.ready().await?.server_streaming(tonic::Request::new(request), path, ProstCodec::default()).await
+    }
+
+    async fn ready(self) -> Result<Grpc<Self>, Status> {
         let mut grpc = Grpc::new(self)
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
         grpc.ready().await.map_err(|error| Status::unknown(format!("the channel is not ready: {error}")))?;
-        let path = PathAndQuery::from_static(R::PATH);
-        grpc.unary(tonic::Request::new(request), path, ProstCodec::default()).await
+        Ok(grpc)
     }
 }
 

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    FeatureLevel, Node, ProducerIdentity, ProducerOwner, ScramMechanism, Secret, SettingsChange,
-    TopicSettings, User,
+    FeatureLevel, LastBackup, Node, Origin, ProducerIdentity, ProducerOwner, ScramMechanism, Secret,
+    SettingsChange, TopicSettings, User,
 };
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
@@ -42,6 +42,37 @@ pub enum Command {
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         alive: Vec<NodeId>,
     },
+    /// Creates an [incomplete](crate::Topic::is_incomplete) topic, for a restore or a branch. The partitions of a
+    /// branch get the replicas of those of its source, so that they can share files. The response is
+    /// [`Response::Topic`].
+    BeginTopic {
+        /// Its name.
+        topic: String,
+        /// Where its first records come from.
+        origin: Origin,
+        /// Number of partitions, at least one.
+        partitions: u32,
+        /// Number of replicas of each partition, at least one.
+        replication_factor: u32,
+        /// As for [`Command::CreateTopic`].
+        created_ms: Timestamp,
+        /// Its settings.
+        #[serde(default)]
+        settings: TopicSettings,
+        /// As for [`Command::CreateTopic`].
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        alive: Vec<NodeId>,
+    },
+    /// Lets clients use an incomplete topic. Has no effect if it is complete.
+    CompleteTopic {
+        /// One of its partitions. Its name may belong to another topic by now.
+        partition: PartitionId,
+    },
+    /// Deletes an incomplete topic. Has no effect if it is complete, or does not exist.
+    AbortTopic {
+        /// One of its partitions.
+        partition: PartitionId,
+    },
     /// Changes a topic.
     AlterTopic {
         /// Its name.
@@ -64,6 +95,13 @@ pub enum Command {
         /// Its name.
         topic: String,
     },
+    /// Sets or removes the cluster's store. Rejected while a topic has remote storage.
+    SetStore {
+        /// Its address.
+        url: Option<String>,
+    },
+    /// Records a complete backup, unless one that started later is known.
+    RecordBackup(LastBackup),
     /// Starts a new epoch of a named producer, which fences the previous one.
     InitProducer {
         /// Its name.
@@ -249,6 +287,8 @@ pub enum Response {
     Producer(ProducerIdentity),
     /// The first id of the block.
     ProducerIds(ProducerId),
+    /// The first partition of the new topic.
+    Topic(PartitionId),
     /// The updated node.
     Node(Node),
     /// The command succeeded without a result.
@@ -308,8 +348,13 @@ impl Command {
         match self {
             Self::CreateTopic { .. }
             | Self::CreateGroupsTopic { .. }
+            | Self::BeginTopic { .. }
+            | Self::CompleteTopic { .. }
+            | Self::AbortTopic { .. }
             | Self::AlterTopic { .. }
             | Self::DeleteTopic { .. }
+            | Self::SetStore { .. }
+            | Self::RecordBackup(_)
             | Self::InitProducer { .. }
             | Self::AllocateProducerIds { .. }
             | Self::SetUser { .. }
@@ -347,12 +392,20 @@ mod tests {
             br#"{"command":"delete_user","name":"alice"}"#,
             br#"{"command":"create_topic","topic":"events","partitions":3,"replication_factor":1,"created_ms":5,"settings":{"retention_ms":60000}}"#,
             br#"{"command":"create_topic","topic":"events","partitions":3,"replication_factor":1,"created_ms":5,"settings":{},"alive":[1,2]}"#,
+            br#"{"command":"begin_topic","topic":"b","origin":{"branch":{"source":"a","source_partition":1,"at":4}},"partitions":3,"replication_factor":1,"created_ms":5,"settings":{}}"#,
+            br#"{"command":"begin_topic","topic":"b","origin":{"backup":{"store":"s3://b","backup":"x","topic":"a"}},"partitions":3,"replication_factor":1,"created_ms":5,"settings":{}}"#,
+            br#"{"command":"complete_topic","partition":4}"#,
+            br#"{"command":"abort_topic","partition":4}"#,
             br#"{"command":"create_groups_topic","created_ms":5,"alive":[1]}"#,
             br#"{"command":"alter_topic","topic":"events","partitions":4,"settings":{"retention_ms":null}}"#,
             br#"{"command":"alter_topic","topic":"users","settings":{"cleanup_policy":"compact","min_compaction_lag_ms":1,"max_compaction_lag_ms":2,"min_cleanable_dirty_ratio":300000,"delete_retention_ms":3,"segment_ms":null}}"#,
             br#"{"command":"alter_topic","topic":"events","replication_factor":3,"settings":{}}"#,
             br#"{"command":"register_node","name":"n1","rpc_addr":"h:1","gossip_addr":"h:2","rack":"a","feature_level":1}"#,
             br#"{"command":"register_node","name":"n1","rpc_addr":"h:1","gossip_addr":"h:2","rack":"a","feature_level":1,"replaces":3}"#,
+            br#"{"command":"alter_topic","topic":"events","settings":{"remote_storage":true,"local_retention_ms":1,"local_retention_bytes":null}}"#,
+            br#"{"command":"set_store","url":"s3://bucket/prod"}"#,
+            br#"{"command":"set_store","url":null}"#,
+            br#"{"command":"record_backup","store":"s3://backups","started_ms":5}"#,
             br#"{"command":"raise_feature_level","level":1}"#,
             br#"{"command":"update_node","node":1,"rpc_addr":"h:1","gossip_addr":"h:2","rack":"","feature_level":1}"#,
             br#"{"command":"maintain_node","node":1,"started_ms":5,"duration_ms":60000}"#,

@@ -25,6 +25,14 @@ pub enum MetadataError {
     /// The topic belongs to the cluster itself.
     #[error("topic {0} holds the cluster's own state: it cannot be created, changed or deleted")]
     InternalTopic(String),
+    /// The topic still waits for the records of its origin.
+    #[error(
+        "topic {0} is being restored or branched: try again. If that was interrupted, repeat it, or delete the topic"
+    )]
+    TopicIncomplete(String),
+    /// The origins of topics take too much space.
+    #[error("the cluster has too many restored topics and branches: delete some of them")]
+    TooManyOrigins,
     /// The topic would have no partition.
     #[error("a topic needs at least one partition")]
     NoPartition,
@@ -77,6 +85,17 @@ pub enum MetadataError {
         /// The maximum lag, in milliseconds.
         max_ms: u64,
     },
+    /// Compaction needs all records on the disks.
+    #[error("a compacted topic cannot have remote storage: switch one of the two off")]
+    RemoteStorageWithCompaction,
+    /// Remote storage needs a store.
+    #[error(
+        "remote storage needs a store, and the cluster has none: set one with `varve cluster archive STORE`"
+    )]
+    NoStore,
+    /// The store cannot change while this topic moves records to it.
+    #[error("topic {0} moves its old records to the present store: switch its remote storage off first")]
+    StoreInUse(String),
     /// A subject has too many named producers.
     #[error(
         "{subject:?} has reached the limit of {NAMED_PRODUCERS_OF_SUBJECT_MAX} named producers; use fewer names, producers without a name, or another subject"

@@ -40,12 +40,12 @@ pub use limits::{
     REPORT_ENTRIES_MAX, SECRET_BYTES_MAX, USER_NAME_BYTES_MAX, USERS_MAX,
 };
 pub use liveness::Liveness;
-pub use metadata::Metadata;
+pub use metadata::{LastBackup, Metadata};
 pub use nodes::{Node, NodeState};
 pub use placements::Placement;
 pub use plan::plan;
 pub use producers::{ProducerIdentity, ProducerOwner};
 pub use settings::{CleanupPolicy, DirtyRatio, SettingsChange, TopicSettings};
-pub use topic::{Topic, TopicKind};
+pub use topic::{Origin, Topic, TopicKind};
 pub use users::{ScramMechanism, Secret, User};
 pub use voters::{controller_voters, controller_voters_wanted};

@@ -50,6 +50,10 @@ pub(crate) const SKIPPED_TERMS: u64 = 1_000;
 /// for each of 10,000 topics.
 pub(crate) const SETTINGS_WITHOUT_EFFECT_BYTES_MAX: usize = 1024 * 1024;
 
+/// Limit of the origins of all topics ([`crate::Origin`]) in a snapshot, in bytes: about 5,000 restored topics or
+/// branches with usual names.
+pub(crate) const ORIGINS_BYTES_MAX: usize = 1024 * 1024;
+
 /// Limit of replicas per partition.
 pub const REPLICATION_FACTOR_MAX: u32 = 7;
 

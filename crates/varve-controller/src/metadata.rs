@@ -2,7 +2,10 @@
 
 mod nodes;
 mod replicas;
+mod store;
 mod topics;
+
+pub use store::LastBackup;
 
 use crate::limits::SKIPPED_IDS;
 use crate::nodes::{NodeDescription, Nodes};
@@ -32,6 +35,10 @@ pub struct Metadata {
     users: Arc<Users>,
     nodes: Arc<Nodes>,
     placements: Placements,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    store: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    last_backup: Option<LastBackup>,
     feature_level: FeatureLevel,
     revision: u64,
 }
@@ -46,6 +53,8 @@ struct StoredMetadata {
     users: Arc<Users>,
     nodes: Arc<Nodes>,
     placements: StoredPlacements,
+    store: Option<String>,
+    last_backup: Option<LastBackup>,
     feature_level: FeatureLevel,
     revision: u64,
 }
@@ -60,6 +69,8 @@ impl From<StoredMetadata> for Metadata {
             producers: stored.producers,
             users: stored.users,
             nodes: stored.nodes,
+            store: stored.store,
+            last_backup: stored.last_backup,
             feature_level: stored.feature_level,
             revision: stored.revision,
         }
@@ -76,6 +87,8 @@ impl Default for Metadata {
             users: Arc::default(),
             nodes: Arc::default(),
             placements: Placements::default(),
+            store: None,
+            last_backup: None,
             feature_level: FeatureLevel::default(),
             revision: 0,
         }
@@ -275,14 +288,40 @@ impl Metadata {
                     replication_factor: *replication_factor,
                     created_ms: *created_ms,
                     settings: settings.clone(),
+                    origin: None,
+                    is_incomplete: false,
                 };
                 self.create_topic(name, topic, *partitions, alive)
             }
+            Command::BeginTopic {
+                topic: name,
+                origin,
+                partitions,
+                replication_factor,
+                created_ms,
+                settings,
+                alive,
+            } => {
+                let topic = Topic {
+                    kind: TopicKind::Records,
+                    partitions: Vec::new(),
+                    replication_factor: *replication_factor,
+                    created_ms: *created_ms,
+                    settings: settings.clone(),
+                    origin: Some(origin.clone()),
+                    is_incomplete: true,
+                };
+                self.begin_topic(name, topic, *partitions, alive)
+            }
+            Command::CompleteTopic { partition } => self.complete_topic(*partition),
+            Command::AbortTopic { partition } => self.abort_topic(*partition),
             Command::CreateGroupsTopic { created_ms, alive } => self.create_groups_topic(*created_ms, alive),
             Command::AlterTopic { topic, partitions, replication_factor, settings, alive } => {
                 self.alter_topic(topic, *partitions, *replication_factor, settings, alive)
             }
             Command::DeleteTopic { topic } => self.delete_topic(topic),
+            Command::SetStore { url } => self.set_store(url.as_deref()),
+            Command::RecordBackup(backup) => self.record_backup(backup),
             Command::InitProducer { name, owner } => {
                 let identity = Arc::make_mut(&mut self.producers).init(name, owner.as_ref())?;
                 self.changed(Response::Producer(identity))
@@ -490,6 +529,45 @@ mod tests {
         assert_eq!(refused, MetadataError::CompactionLags { min_ms: 10, max_ms: 9 });
         change(None, Some(Some(10))).unwrap();
         change(Some(None), Some(Some(9))).unwrap();
+    }
+
+    #[test]
+    fn remote_storage_needs_a_store_and_keeps_it_from_changing() {
+        let mut metadata = with_one_node();
+        metadata.apply(&create("a", 1)).unwrap();
+        let set_store = |url: Option<&str>| Command::SetStore { url: url.map(str::to_owned) };
+        let change = |settings| Command::AlterTopic {
+            topic: "a".to_owned(),
+            partitions: None,
+            replication_factor: None,
+            settings,
+            alive: Vec::new(),
+        };
+        let remote = |on| change(SettingsChange { remote_storage: Some(Some(on)), ..Default::default() });
+        assert_eq!(metadata.apply(&remote(true)), Err(MetadataError::NoStore));
+        metadata.apply(&set_store(Some("s3://one"))).unwrap();
+        metadata.apply(&remote(true)).unwrap();
+        metadata.apply(&set_store(Some("s3://one"))).unwrap();
+        for url in [None, Some("s3://two")] {
+            assert_eq!(metadata.apply(&set_store(url)), Err(MetadataError::StoreInUse("a".to_owned())));
+        }
+        let cleanup_policy = Some(Some(crate::CleanupPolicy::Compact));
+        let compact = change(SettingsChange { cleanup_policy, ..Default::default() });
+        assert_eq!(metadata.apply(&compact), Err(MetadataError::RemoteStorageWithCompaction));
+        assert_eq!(Metadata::decode(&metadata.encode()).unwrap().store(), Some("s3://one"));
+        metadata.apply(&remote(false)).unwrap();
+        metadata.apply(&set_store(None)).unwrap();
+        assert_eq!(metadata.store(), None);
+    }
+
+    #[test]
+    fn the_last_backup_is_the_one_that_started_last() {
+        let mut metadata = Metadata::default();
+        let backup = |ms| LastBackup { store: "s3://backups".to_owned(), started_ms: Timestamp::new(ms) };
+        for ms in [1, 3, 2] {
+            metadata.apply(&Command::RecordBackup(backup(ms))).unwrap();
+        }
+        assert_eq!(Metadata::decode(&metadata.encode()).unwrap().last_backup(), Some(&backup(3)));
     }
 
     #[test]

@@ -91,6 +91,16 @@ pub struct TopicSettings {
     /// Age at which records can be compacted although their segment is not complete, in milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub segment_ms: Option<u64>,
+    /// Whether old records move from the disks to the cluster's store. Those that have moved stay there if this is
+    /// switched off.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub remote_storage: Option<bool>,
+    /// Time after their append time at which records move to the store, in milliseconds; 0 for no limit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub local_retention_ms: Option<u64>,
+    /// Size on the disks beyond which the oldest records of a partition move to the store, in bytes; 0 for no limit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub local_retention_bytes: Option<u64>,
     /// Settings of Kafka that have no effect here, by name, and the text of the other ones if it differs from the one
     /// that their field would give. Kafka's tools expect to read what they have written.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -130,6 +140,15 @@ pub struct SettingsChange {
     /// See [`TopicSettings::segment_ms`].
     #[serde(default, skip_serializing_if = "Option::is_none", with = "double_option")]
     pub segment_ms: Option<Option<u64>>,
+    /// See [`TopicSettings::remote_storage`].
+    #[serde(default, skip_serializing_if = "Option::is_none", with = "double_option")]
+    pub remote_storage: Option<Option<bool>>,
+    /// See [`TopicSettings::local_retention_ms`].
+    #[serde(default, skip_serializing_if = "Option::is_none", with = "double_option")]
+    pub local_retention_ms: Option<Option<u64>>,
+    /// See [`TopicSettings::local_retention_bytes`].
+    #[serde(default, skip_serializing_if = "Option::is_none", with = "double_option")]
+    pub local_retention_bytes: Option<Option<u64>>,
     /// See [`TopicSettings::without_effect`]. `None` removes a setting.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub without_effect: BTreeMap<String, Option<String>>,
@@ -141,11 +160,20 @@ impl TopicSettings {
         self.without_effect.iter().map(|(name, value)| json_bytes(name) + json_bytes(value)).sum()
     }
 
+    /// Whether old records move to the cluster's store.
+    #[must_use]
+    pub fn has_remote_storage(&self) -> bool {
+        self.remote_storage == Some(true)
+    }
+
     /// Checks that the settings do not contradict each other.
     ///
     /// # Errors
-    /// [`MetadataError::CompactionLags`].
+    /// [`MetadataError::CompactionLags`], [`MetadataError::RemoteStorageWithCompaction`].
     pub fn check(&self) -> Result<(), MetadataError> {
+        if self.has_remote_storage() && self.cleanup_policy.is_some_and(CleanupPolicy::compacts) {
+            return Err(MetadataError::RemoteStorageWithCompaction);
+        }
         match (self.min_compaction_lag_ms, self.max_compaction_lag_ms) {
             (Some(min_ms), Some(max_ms)) if max_ms < min_ms => {
                 Err(MetadataError::CompactionLags { min_ms, max_ms })
@@ -165,6 +193,8 @@ impl TopicSettings {
             (&mut self.max_compaction_lag_ms, change.max_compaction_lag_ms),
             (&mut self.delete_retention_ms, change.delete_retention_ms),
             (&mut self.segment_ms, change.segment_ms),
+            (&mut self.local_retention_ms, change.local_retention_ms),
+            (&mut self.local_retention_bytes, change.local_retention_bytes),
         ];
         for (setting, value) in pairs {
             if let Some(value) = value {
@@ -176,6 +206,9 @@ impl TopicSettings {
         }
         if let Some(ratio) = change.min_cleanable_dirty_ratio {
             self.min_cleanable_dirty_ratio = ratio;
+        }
+        if let Some(remote_storage) = change.remote_storage {
+            self.remote_storage = remote_storage;
         }
         for (name, value) in &change.without_effect {
             match value {

@@ -1,6 +1,7 @@
 //! Topics.
 
 use crate::TopicSettings;
+use crate::settings::json_bytes;
 use serde::{Deserialize, Serialize};
 use varve_types::{PartitionId, Timestamp};
 
@@ -21,6 +22,48 @@ impl TopicKind {
     }
 }
 
+/// Where the first records of a topic have come from.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Origin {
+    /// Another topic of this cluster, whose files it shares.
+    Branch {
+        /// The name of the source, which may have been deleted since.
+        source: String,
+        /// The first partition of the source. It distinguishes the source from a later topic with the same name.
+        source_partition: PartitionId,
+        /// The append time after which the records of the source were left out.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        at: Option<Timestamp>,
+        /// The [`Topic::backup_store`] of the source.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        backup_store: Option<String>,
+    },
+    /// A backup.
+    Backup {
+        /// The address of the backup's store.
+        store: String,
+        /// The id of the backup.
+        backup: String,
+        /// The name of the topic in the backup.
+        topic: String,
+        /// The append time after which the records of the backup were left out.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        at: Option<Timestamp>,
+    },
+}
+
+impl Origin {
+    /// An upper bound of what it adds to its topic in a snapshot, in bytes.
+    pub(crate) fn size_bytes(&self) -> usize {
+        let (fields_bytes, texts) = match self {
+            Self::Branch { source, backup_store, .. } => (135, [Some(source), backup_store.as_ref(), None]),
+            Self::Backup { store, backup, topic, .. } => (95, [Some(store), Some(backup), Some(topic)]),
+        };
+        fields_bytes + texts.into_iter().flatten().map(|text| json_bytes(text)).sum::<usize>()
+    }
+}
+
 /// A topic with its partitions and settings.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Topic {
@@ -37,6 +80,13 @@ pub struct Topic {
     /// Its settings.
     #[serde(default)]
     pub settings: TopicSettings,
+    /// Where its first records have come from; `None` if it was created empty.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub origin: Option<Origin>,
+    /// Whether its partitions still wait for the records of its origin. It reserves its name and has replicas, and can
+    /// be listed and deleted. Clients can neither read nor change it, and no maintenance touches its records.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_incomplete: bool,
 }
 
 impl Topic {
@@ -47,5 +97,27 @@ impl Topic {
     #[must_use]
     pub fn is_internal(&self) -> bool {
         self.kind != TopicKind::Records
+    }
+
+    /// Whether clients can read and write the topic: it is neither internal nor incomplete.
+    #[must_use]
+    pub fn serves_clients(&self) -> bool {
+        !self.is_internal() && !self.is_incomplete
+    }
+
+    /// The address of the backup store that has the files which the topic has not copied yet.
+    #[must_use]
+    pub fn backup_store(&self) -> Option<&str> {
+        match self.origin.as_ref()? {
+            Origin::Branch { backup_store, .. } => backup_store.as_deref(),
+            Origin::Backup { store, .. } => Some(store),
+        }
+    }
+
+    /// Whether it is a branch of this topic.
+    #[must_use]
+    pub fn is_branch_of(&self, source: &Self) -> bool {
+        matches!(&self.origin, Some(Origin::Branch { source_partition, .. })
+            if source.partitions.first() == Some(source_partition))
     }
 }

@@ -1,4 +1,5 @@
-//! Interfaces to the environment that simulation replaces: time, random numbers, workers, network and files.
+//! Interfaces to the environment that simulation replaces: time, random numbers, workers, network, files and
+//! object stores.
 //!
 //! All access to the outside of the process goes through this crate, so that a whole cluster can run in one
 //! thread with simulated time, network and disks. Tokio's clock, timers and tasks can be simulated directly
@@ -7,8 +8,8 @@
 //!
 //! [`telemetry`] has the table of all metrics, and the handle that records metrics and spans.
 //!
-//! Files and workers need the feature `server`. The feature `testing` adds the implementations for tests and
-//! simulation, such as an in-memory disk with fault injection.
+//! Files, object stores and workers need the feature `server`. The feature `testing` adds the implementations for tests
+//! and simulation, such as an in-memory disk with fault injection.
 //!
 //! This crate must not depend on the crates that use these interfaces, or on an exporter of telemetry. Start reading at
 //! [`Env`], then [`disk`].
@@ -21,6 +22,8 @@ mod env;
 mod log_limiter;
 pub mod net;
 mod spawn;
+#[cfg(feature = "server")]
+pub mod store;
 pub mod telemetry;
 #[cfg(any(test, feature = "testing"))]
 mod testing;

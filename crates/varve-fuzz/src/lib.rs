@@ -54,7 +54,7 @@ const POLICY_BYTES_MAX: usize = 4096;
 /// Maximum number of commands in one input of [`metadata_commands`].
 const COMMANDS_MAX: usize = 64;
 
-/// Decodes and searches an archive file, and decodes and applies manifests and their changes.
+/// Decodes and searches an archive file, and decodes and applies manifests, their changes and archived logs.
 pub fn archive_files(data: &[u8]) {
     varve_archive::fuzzing::file(data);
     varve_archive::fuzzing::manifest(data);

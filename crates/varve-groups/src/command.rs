@@ -85,6 +85,15 @@ pub enum Command {
         /// The current time.
         now: Timestamp,
     },
+    /// Stores offsets from a backup for the partitions that have none, also while the group has members.
+    RestoreOffsets {
+        /// The group. It is created if it does not exist.
+        group: Arc<str>,
+        /// The offsets.
+        offsets: Vec<NewOffset>,
+        /// The current time.
+        now: Timestamp,
+    },
 }
 
 /// A heartbeat of a member.

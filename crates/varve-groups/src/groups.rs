@@ -175,6 +175,20 @@ impl Groups {
                 })?;
                 Ok(Response { refused, ..Response::default() })
             }
+            Command::RestoreOffsets { group: name, offsets, now } => {
+                let empty = Group::default();
+                let group = self.get(name).unwrap_or(&empty);
+                let missing = offsets.iter().filter(|new| !group.offsets().contains_key(&new.partition));
+                let missing: Vec<_> = missing.cloned().collect();
+                if missing.is_empty() {
+                    return Ok(Response::default());
+                }
+                // As for a group without members.
+                empty.check_commit(None, &missing)?;
+                self.check_limits(name, group.subject())?;
+                let refused = self.change(name, |group| Ok(group.commit(None, &missing, *now)))?;
+                Ok(Response { refused, ..Response::default() })
+            }
             Command::DeleteOffsets { group: name, topics } => {
                 let group = self.existing(name)?;
                 let read = group.read_topics();

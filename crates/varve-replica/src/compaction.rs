@@ -1,7 +1,7 @@
 //! Runs a pass of compaction on the leader of a partition. `varve-archive` decides what the pass reads and writes.
 
-use crate::raft::{RaftGroup, StableVoters};
-use crate::{CompactionError, Partition, ReadError};
+use crate::raft::{ManifestTurn, RaftGroup};
+use crate::{ArchiveWorkError, Partition, ReadError};
 use std::io;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
@@ -11,7 +11,7 @@ use varve_archive::{
     PassIo, Step,
 };
 use varve_storage::{self as storage, ArchiveError, NewFile, PartitionLog, StoredBatch};
-use varve_types::{Offset, Term, Timestamp};
+use varve_types::{Offset, Timestamp};
 
 /// The result of a complete pass.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,8 +24,8 @@ pub struct Compacted {
 
 impl Partition {
     /// If this replica leads and a pass is due, runs it: moves cleanable records from the tail to the archive, and
-    /// removes those that a newer record of their key supersedes. Returns `None` otherwise, and while the replicas of
-    /// the partition change. May be cancelled. Calls for one partition must not overlap.
+    /// removes those that a newer record of their key supersedes. Returns `None` otherwise, while the replicas of the
+    /// partition change, during a backup or a branch of it, and while it has files in a store. May be cancelled.
     ///
     /// # Errors
     /// If the pass ends early. Nothing is lost then.
@@ -33,42 +33,41 @@ impl Partition {
         &self,
         policy: &CompactionPolicy,
         limits: &CompactionLimits,
-    ) -> Result<Option<Compacted>, CompactionError> {
+    ) -> Result<Option<Compacted>, ArchiveWorkError> {
         let group = self.group();
-        let (Some(term), Some(voters)) = (group.leading(), group.stable_voters()) else { return Ok(None) };
-        let Some(version) = group.stable_manifest_version() else { return Ok(None) };
-        if self.log().archive().has_unlisted(version) {
-            // A pass was abandoned. All replicas delete its file once the manifest has another version.
-            group.change_manifest(term, &voters, ManifestChange::empty(version)).await?;
-        }
-        if let Some(FileEntry { start, end, .. }) = group.missing_files().first().copied() {
-            return Err(ArchiveError::Missing { start, end }.into());
-        }
-        match self.run_passes(term, &voters, policy, limits).await {
-            Err(_) if group.leading() != Some(term) => Err(CompactionError::Interrupted),
-            Err(CompactionError::Archive(ArchiveError::Missing { end, .. }))
-                if end <= self.progress().log_start_offset =>
-            {
-                Err(CompactionError::Interrupted)
+        let compacting = async |turn: ManifestTurn| {
+            if !self.manifest().files().iter().all(FileEntry::is_local) {
+                return Ok(None);
             }
-            result => result.inspect_err(|_| group.request_archive_sync()),
-        }
+            if let Some(FileEntry { start, end, .. }) = group.missing_files().first().copied() {
+                return Err(ArchiveError::Missing { start, end }.into());
+            }
+            match self.run_passes(&turn, policy, limits).await {
+                Err(_) if group.leading() != Some(turn.term) => Err(ArchiveWorkError::Interrupted),
+                Err(ArchiveWorkError::Archive(ArchiveError::Missing { end, .. }))
+                    if end <= self.progress().log_start_offset =>
+                {
+                    Err(ArchiveWorkError::Interrupted)
+                }
+                result => result.inspect_err(|_| group.request_archive_sync()),
+            }
+        };
+        group.in_background(compacting).await
     }
 
     /// Runs the pass that is due, and further ones if it is only [a part](Pass::is_partial).
     async fn run_passes(
         &self,
-        term: Term,
-        voters: &StableVoters,
+        turn: &ManifestTurn,
         policy: &CompactionPolicy,
         limits: &CompactionLimits,
-    ) -> Result<Option<Compacted>, CompactionError> {
+    ) -> Result<Option<Compacted>, ArchiveWorkError> {
         let partition = self.clone();
         let policy = *policy;
         let cleanable = self.group().blocking().run(move || partition.cleanable(&policy)).await?;
         let mut bytes_processed = None;
         while let Some(pass) = Pass::plan(&self.manifest(), &cleanable, &policy, limits) {
-            let (pass, bytes) = run_pass(self.group(), term, voters, pass).await?;
+            let (pass, bytes) = run_pass(self.group(), turn, pass).await?;
             *bytes_processed.get_or_insert(0) += bytes;
             if !pass.is_partial() {
                 break;
@@ -121,26 +120,25 @@ impl Partition {
 /// Returns the completed pass, and the bytes that it has read and written.
 async fn run_pass(
     group: &Arc<RaftGroup>,
-    term: Term,
-    voters: &StableVoters,
+    turn: &ManifestTurn,
     mut pass: Pass,
-) -> Result<(Pass, u64), CompactionError> {
+) -> Result<(Pass, u64), ArchiveWorkError> {
     let progress = PassProgress(group);
     let mut files = PassFiles { log: group.log().clone(), new_file: None };
     let mut bytes_processed = 0;
-    while group.leading() == Some(term) {
+    while group.leading() == Some(turn.term) {
         progress.set(Some(pass.progress()));
         let began = Instant::now();
         let advance = move || {
             let step = pass.advance(&mut files).inspect_err(|error| {
-                if matches!(error, CompactionError::Batch(_)) {
+                if matches!(error, ArchiveWorkError::Batch(_)) {
                     tracing::warn!(partition = %files.log.id(), offset = %pass.offset(), "compaction stops at this batch");
                 }
             })?;
             if let Step::Change(ManifestChange { file: Some(file), .. }) = &step {
                 files.finish(file)?;
             }
-            Ok::<_, CompactionError>((pass, files, step))
+            Ok::<_, ArchiveWorkError>((pass, files, step))
         };
         let step;
         (pass, files, step) = group.blocking().run(advance).await?;
@@ -149,11 +147,11 @@ async fn run_pass(
                 bytes_processed += bytes;
                 group.peers().archive_budget().spend(bytes, began).await;
             }
-            Step::Change(change) => group.change_manifest(term, voters, change).await?,
+            Step::Change(change) => group.change_manifest(turn, change).await?,
             Step::Done => return Ok((pass, bytes_processed)),
         }
     }
-    Err(CompactionError::Interrupted)
+    Err(ArchiveWorkError::Interrupted)
 }
 
 /// Shows the progress of a pass in the status of its replica, until it is dropped.
@@ -179,20 +177,20 @@ struct PassFiles {
 
 impl PassFiles {
     /// Syncs the file that was written, under its final name.
-    fn finish(&mut self, file: &FileEntry) -> Result<(), CompactionError> {
+    fn finish(&mut self, file: &FileEntry) -> Result<(), ArchiveWorkError> {
         let unwritten = || FormatError::Io(io::Error::other("the pass has written no file"));
         Ok(self.new_file.take().ok_or_else(unwritten)?.finish(file)?)
     }
 }
 
 impl PassIo for PassFiles {
-    type Error = CompactionError;
+    type Error = ArchiveWorkError;
 
     fn read_file<T>(
         &mut self,
         file: &FileEntry,
         read: impl FnOnce(&FileReader) -> Result<T, FormatError>,
-    ) -> Result<T, CompactionError> {
+    ) -> Result<T, ArchiveWorkError> {
         Ok(self.log.archive().with_file(file, read)?)
     }
 
@@ -201,7 +199,7 @@ impl PassIo for PassFiles {
         mut from: Offset,
         until: Offset,
         max_bytes: usize,
-    ) -> Result<Vec<StoredBatch>, CompactionError> {
+    ) -> Result<Vec<StoredBatch>, ArchiveWorkError> {
         // A leader has the whole tail from the end of the archive on, so only a trim can have deleted these records.
         loop {
             match self.log.read(from, until, max_bytes) {
@@ -211,7 +209,7 @@ impl PassIo for PassFiles {
         }
     }
 
-    fn write(&mut self, bytes: &[u8]) -> Result<(), CompactionError> {
+    fn write(&mut self, bytes: &[u8]) -> Result<(), ArchiveWorkError> {
         let new_file = self.new_file.take().map_or_else(|| self.log.archive().new_file(), Ok)?;
         Ok(self.new_file.insert(new_file).write(bytes)?)
     }

@@ -1,8 +1,10 @@
 //! Errors of replicas, by operation.
 
+use crate::CacheMiss;
 use std::path::PathBuf;
 use thiserror::Error;
 use varve_archive::FormatError;
+use varve_env::store::StoreError;
 use varve_storage::{ArchiveError, Damage, OpenError, StopReason};
 use varve_types::{BatchError, NodeId, Offset, PartitionId, ProducerEpoch, ProducerId, Sequence};
 
@@ -204,6 +206,13 @@ pub enum ReadError {
         /// The first offset that cannot be read.
         offset: Offset,
     },
+    /// The records are in a store, and not in the cache yet. Release what other reads need, wait in
+    /// [`Partition::load`](crate::Partition::load), and repeat the read.
+    #[error("the records are being loaded from the store: try again")]
+    NotCached(CacheMiss),
+    /// The store has not sent the records, or has sent damaged ones. The replica is intact, and the read can be repeated.
+    #[error(transparent)]
+    Store(StoreError),
     /// The bytes on disk fail their checksum.
     #[error("the log is damaged: {0}")]
     Damaged(Damage),
@@ -229,12 +238,30 @@ pub enum ReadError {
     ShuttingDown,
 }
 
-/// A pass of compaction has ended early. The files that it has committed remain, and the next pass continues from there.
+/// Work on the archive of a partition has ended early. The files that it has committed remain, and the next attempt
+/// continues from there.
 #[derive(Debug, Error)]
-pub enum CompactionError {
-    /// The leader or the members have changed, or a trim has deleted a file.
-    #[error("the leader, the replicas or the log start have changed during the pass")]
+pub enum ArchiveWorkError {
+    /// The leader, the members or the manifest have changed, a trim has deleted the records, or other work has priority.
+    #[error("the leader, the replicas or the files of the partition have changed meanwhile")]
     Interrupted,
+    /// This replica does not lead.
+    #[error("this replica is not the leader")]
+    NotLeader {
+        /// The leader, if known.
+        leader: Option<NodeId>,
+    },
+    /// The manifest has [`FILES_MAX`](crate::FILES_MAX) files.
+    #[error(
+        "the partition has the maximum number of archive files: shorten its retention, or add partitions"
+    )]
+    TooManyFiles,
+    /// A partition that should import records has records of its own.
+    #[error("the partition already has records")]
+    NotEmpty,
+    /// An object store has failed.
+    #[error(transparent)]
+    Store(#[from] StoreError),
     /// A majority has not confirmed a new file in time.
     #[error("too few replicas have stored a new archive file: check their disks and connections")]
     NoMajority,
@@ -251,14 +278,14 @@ pub enum CompactionError {
     #[error(transparent)]
     Format(#[from] FormatError),
     /// The records of a batch cannot be decoded, or not be encoded again.
-    #[error("a batch cannot be compacted: {0}")]
+    #[error("a batch cannot be archived: {0}")]
     Batch(#[from] BatchError),
 }
 
-impl CompactionError {
+impl ArchiveWorkError {
     /// Whether this happens in normal operation, and needs no attention.
     #[must_use]
     pub fn is_interruption(&self) -> bool {
-        matches!(self, Self::Interrupted | Self::Archive(ArchiveError::Closed))
+        matches!(self, Self::Interrupted | Self::NotLeader { .. } | Self::Archive(ArchiveError::Closed))
     }
 }

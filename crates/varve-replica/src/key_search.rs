@@ -1,7 +1,8 @@
 //! Searches for the records of one key: by the index in archive files, and by a scan in the tail.
 //!
 //! Each call does a bounded amount of work, and returns where the next one continues. The replica keeps nothing between
-//! calls, so another replica can continue.
+//! calls, so another replica can continue. A call also returns when it reaches a part of a file that is not cached. It
+//! only fails with [`ReadError::NotCached`] if it has made no progress, so the cache never has to hold much for it.
 
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
@@ -71,7 +72,7 @@ impl Partition {
     /// Blocks on the disk, and decompresses batches: the caller limits how many searches run at a time.
     ///
     /// # Errors
-    /// If the start of the range was deleted, or the data is damaged or missing on this replica.
+    /// If the start of the range was deleted, or the data is damaged, missing on this replica, or not cached.
     pub fn read_key(&self, key: &[u8], range: Range<Offset>, max_bytes: usize) -> Result<KeyRead, ReadError> {
         let mut search = KeySearch::begin(self, key);
         let Progress { log_start_offset, high_watermark, .. } = search.progress;
@@ -91,7 +92,7 @@ impl Partition {
     /// Blocks like [`Partition::read_key`].
     ///
     /// # Errors
-    /// If `searched` ends beyond the high watermark, or the data is damaged or missing on this replica.
+    /// If `searched` ends beyond the high watermark, or the data is damaged, missing on this replica, or not cached.
     pub fn find_newest(&self, key: &[u8], searched: Option<Searched>) -> Result<Newest, ReadError> {
         let mut search = KeySearch::begin(self, key);
         let Progress { log_start_offset, high_watermark, .. } = search.progress;
@@ -107,11 +108,17 @@ impl Partition {
         if offset > high_watermark {
             return Err(ReadError::BeyondTail { offset, log_start_offset, high_watermark });
         }
-        let newest = search.newest(searched.clone());
+        let mut reached = searched.clone();
+        let newest = search.newest(&mut reached);
         if search.is_outdated() || matches!(newest, Err(ReadError::Trimmed { .. })) {
             return Ok(Newest::Incomplete(searched));
         }
-        newest
+        match newest {
+            Err(ReadError::NotCached(_)) if reached.offsets.start < searched.offsets.start => {
+                Ok(Newest::Incomplete(reached))
+            }
+            newest => newest,
+        }
     }
 }
 
@@ -164,8 +171,8 @@ impl<'a> KeySearch<'a> {
         Ok(KeyRead { read, next })
     }
 
-    fn newest(&mut self, mut searched: Searched) -> Result<Newest, ReadError> {
-        if let Some(newest) = self.newest_in_tail(&mut searched)? {
+    fn newest(&mut self, searched: &mut Searched) -> Result<Newest, ReadError> {
+        if let Some(newest) = self.newest_in_tail(searched)? {
             return Ok(newest);
         }
         if searched.version == self.manifest.version() && searched.log_start == self.progress.log_start_offset
@@ -183,7 +190,7 @@ impl<'a> KeySearch<'a> {
         })?;
         match found {
             Some(found) => Ok(found),
-            None if searched.offsets.end < high_watermark => Ok(Newest::Incomplete(searched)),
+            None if searched.offsets.end < high_watermark => Ok(Newest::Incomplete(searched.clone())),
             None => self.newest_in_archive(searched),
         }
     }
@@ -224,14 +231,14 @@ impl<'a> KeySearch<'a> {
     }
 
     /// Searches the archive before `searched`.
-    fn newest_in_archive(&mut self, mut searched: Searched) -> Result<Newest, ReadError> {
+    fn newest_in_archive(&mut self, searched: &mut Searched) -> Result<Newest, ReadError> {
         let log_start = self.progress.log_start_offset;
         let manifest = Arc::clone(&self.manifest);
         let files = manifest.files_from(log_start);
         let files = &files[..files.partition_point(|file| file.start < searched.offsets.start)];
         for file in files.iter().rev() {
             if self.work_bytes >= WORK_BYTES {
-                return Ok(Newest::Incomplete(searched));
+                return Ok(Newest::Incomplete(searched.clone()));
             }
             for base in self.candidates(file)?.into_iter().rev() {
                 let range = base.max(log_start)..searched.offsets.start;
@@ -245,7 +252,7 @@ impl<'a> KeySearch<'a> {
                 }
                 searched.offsets.start = range.start;
                 if self.work_bytes >= WORK_BYTES {
-                    return Ok(Newest::Incomplete(searched));
+                    return Ok(Newest::Incomplete(searched.clone()));
                 }
             }
             searched.offsets.start = searched.offsets.start.min(file.start);
@@ -286,7 +293,10 @@ impl<'a> KeySearch<'a> {
                         if next > range.start && self.work_bytes >= work_max {
                             return Ok(next);
                         }
-                        let bases = self.candidates(file)?;
+                        let bases = match self.candidates(file) {
+                            Err(ReadError::NotCached(_)) if next > range.start => return Ok(next),
+                            bases => bases?,
+                        };
                         // The batch that contains `next` can begin before it.
                         let first = bases.partition_point(|base| *base <= next).saturating_sub(1);
                         candidates = bases[first..].iter().rev().map(|base| next.max(*base)).collect();
@@ -300,7 +310,10 @@ impl<'a> KeySearch<'a> {
             if next >= range.end {
                 return Ok(range.end);
             }
-            let batches = self.read_batches(next..range.end, read_bytes)?;
+            let batches = match self.read_batches(next..range.end, read_bytes) {
+                Err(ReadError::NotCached(_)) if next > range.start => return Ok(next),
+                batches => batches?,
+            };
             if batches.is_empty() {
                 return Ok(range.end);
             }
@@ -320,9 +333,7 @@ impl<'a> KeySearch<'a> {
     /// The base offsets of the batches of a file that may have the key, ascending.
     fn candidates(&mut self, file: &FileEntry) -> Result<Vec<Offset>, ReadError> {
         self.work_bytes += ACCESS_BYTES + self.key.len();
-        let bases =
-            self.partition.log().archive().with_file(file, |reader| reader.batches_with_key(self.key));
-        bases.map_err(|error| self.partition.archive_error(file.start, error))
+        self.partition.with_file(file, |reader| reader.batches_with_key(self.key))
     }
 
     /// Reads batches of `max_bytes` from the start of a range, or one larger batch.

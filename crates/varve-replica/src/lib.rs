@@ -7,7 +7,7 @@
 //! A produced record passes [`Partition::enqueue`], the proposer (`raft/proposer.rs`), which checks it, and openraft,
 //! which appends it (`raft/log_store.rs`), replicates it and applies it once it is committed (`raft/state_machine.rs`).
 //! Start reading there. [`Partition::compact`] later moves records to the archive, whose files the members fetch from
-//! each other (`raft/archive_files.rs`).
+//! each other (`raft/archive_files.rs`). `transfer.rs` copies such files to and from object stores.
 //!
 //! This crate must not depend on gRPC, gossip or cluster policy.
 
@@ -25,13 +25,15 @@ mod raft;
 #[cfg(any(test, feature = "testing"))]
 mod raw_commands;
 mod read;
+mod remote_cache;
 mod settings;
 mod shared_read;
 mod status;
+mod transfer;
 
 pub use command_log::{CommandLog, StateMachine};
 pub use compaction::Compacted;
-pub use error::{CompactionError, OpenReplicaError, ProduceError, RaftGroupError, ReadError};
+pub use error::{ArchiveWorkError, OpenReplicaError, ProduceError, RaftGroupError, ReadError};
 pub use key_search::{KeyRead, Newest, Searched};
 pub use offline::{StoredOffsets, read_state};
 pub use partition::{Partition, ProgressWatcher};
@@ -42,13 +44,18 @@ pub use raft::{PeerError, PeerNetwork, PeerRequest, PeerResponse, Peers, WireNet
 #[cfg(any(test, feature = "testing"))]
 pub use raw_commands::RawCommands;
 pub use read::{Consistency, Start};
+pub use remote_cache::{CacheMiss, CachePin, FileStores, LOAD_TIMEOUT, REMOTE_CACHE_BYTES_DEFAULT};
 pub use settings::{
     ARCHIVE_RATE_DEFAULT, COMMAND_BYTES_MAX, COMMAND_STATE_BYTES_MAX, CommandLogSettings,
     IN_FLIGHT_BYTES_MAX, PartitionSettings, RaftSettings, RaftTiming,
 };
 pub use shared_read::SharedRead;
 pub use status::{ArchiveStatus, FollowerState, LaggingFollower, PartitionStatus, Progress, RaftMembers};
-pub use varve_archive::{CompactionLimits, CompactionPolicy};
+pub use transfer::{BatchId, Mark, MarkId, PlacePolicy};
+pub use varve_archive::{
+    ArchivedLog, CompactionLimits, CompactionPolicy, FILE_BYTES_MAX, FILES_MAX, FileEntry, FileHasher,
+    FileName, Manifest, Place, upload_of_key,
+};
 
 /// Entry points of the fuzz targets.
 #[cfg(any(test, feature = "testing"))]

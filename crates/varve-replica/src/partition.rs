@@ -6,12 +6,13 @@ use crate::raft::{Peers, Proposer, RaftGroup};
 use crate::settings::{IN_FLIGHT_BATCH_BYTES_MIN, IN_FLIGHT_BYTES_MAX, PartitionSettings};
 use crate::status::CommitState;
 use crate::{
-    Consistency, FollowerState, LaggingFollower, OpenReplicaError, PartitionStatus, Produce, ProduceError,
-    Produced, Progress, RaftGroupError, RaftMembers, RaftSettings, ReadError, RejectedProduce, Start,
+    Consistency, FileStores, FollowerState, LaggingFollower, OpenReplicaError, PartitionStatus, Produce,
+    ProduceError, Produced, Progress, RaftGroupError, RaftMembers, RaftSettings, ReadError, RejectedProduce,
+    Start,
 };
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use varve_env::Env;
@@ -40,6 +41,7 @@ struct Shared {
     turn: tokio::sync::Mutex<()>,
     /// Whether the initial sync is complete: see [`Partition::wait_initial_sync`].
     has_initial_sync: AtomicBool,
+    stores: Mutex<FileStores>,
 }
 
 impl Partition {
@@ -80,6 +82,7 @@ impl Partition {
             in_flight_bytes: Arc::new(Semaphore::new(IN_FLIGHT_BYTES_MAX)),
             turn: tokio::sync::Mutex::default(),
             has_initial_sync: AtomicBool::new(false),
+            stores: Mutex::default(),
         };
         Self { shared: ErasedArc::new(shared) }
     }
@@ -177,7 +180,8 @@ impl Partition {
     /// `from`, even after `until`, or have no records from `from` on.
     ///
     /// # Errors
-    /// If `from` was deleted or is beyond the high watermark, or the data is damaged or not on this replica yet.
+    /// If `from` was deleted or is beyond the high watermark, or the data is damaged or not on this replica yet. Never
+    /// waits for a store, but fails with [`ReadError::NotCached`].
     pub async fn read_within(
         &self,
         from: Offset,
@@ -202,7 +206,7 @@ impl Partition {
             return Ok(BoundedRead::of(batches, max_bytes));
         }
         let partition = self.clone();
-        self.shared.env.blocking.run(move || partition.read_blocking(from, until, max_bytes)).await
+        self.shared.env.blocking.run(move || partition.read_sequential(from, until, max_bytes)).await
     }
 
     /// Returns the high watermark, after making it as fresh as `consistency` requires.
@@ -227,7 +231,8 @@ impl Partition {
         self.follow().wait_for_high_watermark(offset).await.map(|_| ())
     }
 
-    /// Resolves a start position to an offset. `clamp` moves a deleted or future offset to the nearest valid one.
+    /// Resolves a start position to an offset. `clamp` moves a deleted or future offset to the nearest valid one. A
+    /// search by time may wait for a store.
     ///
     /// # Errors
     /// If the offset is deleted or beyond the high watermark, or the log cannot be read.
@@ -244,8 +249,7 @@ impl Partition {
             Start::Time(time) => {
                 // If no record has this time yet, a record that is appended during the search may be the first one.
                 let high_watermark = self.progress().high_watermark;
-                let partition = self.clone();
-                let found = self.shared.env.blocking.run(move || partition.offset_at_time(time)).await?;
+                let found = self.run_blocking(move |partition| partition.offset_at_time(time)).await?;
                 found.unwrap_or(high_watermark)
             }
         };
@@ -433,12 +437,20 @@ impl Partition {
         self.group().stop().await;
     }
 
+    pub(crate) fn env(&self) -> &Env {
+        &self.shared.env
+    }
+
     pub(crate) fn group(&self) -> &Arc<RaftGroup> {
         &self.shared.group
     }
 
     pub(crate) fn log(&self) -> &PartitionLog {
         self.group().log()
+    }
+
+    pub(crate) fn stores(&self) -> MutexGuard<'_, FileStores> {
+        self.shared.stores.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Why this replica accepts no proposals.

@@ -74,8 +74,12 @@ pub struct ArchiveStatus {
     pub files: usize,
     /// Number of files that this replica lacks, or that are damaged here.
     pub missing_files: usize,
-    /// Size of all files in bytes.
+    /// Size of the local files in bytes.
     pub size_bytes: u64,
+    /// Size of the files in the cluster's store, in bytes.
+    pub remote_bytes: u64,
+    /// Size of the files that are still read from the backup from which the topic was restored, in bytes.
+    pub restoring_bytes: u64,
     /// The offset from which records are read from the tail.
     pub end: Offset,
     /// Below this offset, each key has at most one record.

@@ -6,11 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use thiserror::Error;
+use varve_broker::StoreTiming;
 use varve_broker::limits::PRODUCE_BYTES_IN_FLIGHT_MAX;
 use varve_broker::topics::TopicDefaults;
+use varve_env::store::Stores;
 use varve_net::MuxLimits;
 use varve_replica::{CompactionLimits, RaftTiming};
 use varve_storage::{SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, StorageConfig};
+use varve_store::CloudStores;
 use varve_tls::ServerTlsSettings;
 use varve_types::{RECORD_BYTES_MAX, RECORD_BYTES_SETTING_MAX};
 
@@ -74,8 +77,14 @@ pub struct NodeConfig {
     pub retention_interval: Duration,
     /// Memory for the keys of the partition that is being compacted, in bytes.
     pub compaction_memory_bytes: u64,
-    /// Limit for building, fetching and verifying archive files, in bytes per second.
-    pub compaction_rate_bytes: u64,
+    /// Limit for building, fetching, uploading and verifying archive files, in bytes per second.
+    pub archive_rate_bytes: u64,
+    /// Memory for records that are read from object stores, in bytes.
+    pub remote_cache_bytes: u64,
+    /// Opens object stores.
+    pub stores: Arc<dyn Stores>,
+    /// The timing of the periodic work on the cluster's store.
+    pub store_timing: StoreTiming,
     /// How long a consumer group without members keeps its offsets.
     pub group_retention: Duration,
     /// Bytes of all produce requests that are arriving or not yet answered.
@@ -192,7 +201,10 @@ impl NodeConfig {
             record_bytes_max: RECORD_BYTES_MAX,
             retention_interval: RETENTION_INTERVAL,
             compaction_memory_bytes: varve_replica::CompactionLimits::default().memory_bytes as u64,
-            compaction_rate_bytes: varve_replica::ARCHIVE_RATE_DEFAULT,
+            archive_rate_bytes: varve_replica::ARCHIVE_RATE_DEFAULT,
+            remote_cache_bytes: varve_replica::REMOTE_CACHE_BYTES_DEFAULT as u64,
+            stores: Arc::new(CloudStores::default()),
+            store_timing: StoreTiming::default(),
             group_retention: GROUP_RETENTION,
             produce_bytes_in_flight_max: PRODUCE_BYTES_IN_FLIGHT_MAX,
             drain_timeout: DRAIN_TIMEOUT,
@@ -253,7 +265,8 @@ impl NodeConfig {
             replicas_max,
         )?;
         check_range("compaction-memory", self.compaction_memory_bytes, MIB, 4096 * MIB)?;
-        check_range("compaction-rate", self.compaction_rate_bytes, MIB, 65_536 * MIB)?;
+        check_range("archive-rate", self.archive_rate_bytes, MIB, 65_536 * MIB)?;
+        check_range("remote-cache", self.remote_cache_bytes, 32 * MIB, 65_536 * MIB)?;
         let record_max = RECORD_BYTES_SETTING_MAX as u64;
         check_range("record-bytes-max", self.record_bytes_max as u64, 1, record_max)?;
         check_range("segment-bytes", self.segment_bytes, SEGMENT_BYTES_MIN, SEGMENT_BYTES_MAX)

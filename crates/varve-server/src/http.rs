@@ -670,7 +670,13 @@ mod tests {
         });
         let caller = Caller::Anonymous { addr: SocketAddr::from((Ipv4Addr::LOCALHOST, 1)) };
         let expiry = ConnectionExpiry::default();
-        let connection = ConnectInfo { caller, expiry, opened_while_stopping: false, close: Arc::default() };
+        let connection = ConnectInfo {
+            caller,
+            expiry,
+            opened_while_stopping: false,
+            close: Arc::default(),
+            long_calls: Default::default(),
+        };
         let request = Request::builder().method(method).uri(path).extension(connection);
         let request = request.body(Body::empty()).unwrap();
         WithPages::new(service, pages(None)).call(request).await.unwrap()

@@ -29,8 +29,8 @@ pub use http::OpsPages;
 pub use inspection::{Inspection, ProfileError};
 pub use limits::*;
 pub use node::Node;
-pub use varve_broker::ClusterError;
 pub use varve_broker::cluster::NodeIdentity;
+pub use varve_broker::{ClusterError, StoreTiming};
 
 /// Faster than the allocator of glibc, and returns freed memory to the system by itself. That of musl has one global
 /// lock. It is defined here, so that every program that runs a node uses it.

@@ -179,12 +179,15 @@ impl Node {
             peers,
             peer_client,
             cluster_client: Arc::clone(&client),
+            authorizer: security.as_ref().map(|security| security.access.authorizer.clone()),
             health: front.health.clone(),
             shutdown: front.shutdown.clone(),
             topic_defaults: config.topic_defaults(),
             timing: config.timing,
             retention_interval: config.retention_interval,
             compaction_limits: config.compaction_limits(),
+            stores: Arc::clone(&config.stores),
+            store_timing: config.store_timing,
             group_retention: config.group_retention,
             produce_bytes_in_flight_max: config.produce_bytes_in_flight_max,
         };
@@ -644,7 +647,8 @@ fn connect_peers(
     };
     let wire = Arc::new(WireNetwork::new(peer_client.clone(), &env.telemetry));
     let peers = Peers::new(identity.node_id, wire, Arc::clone(&env.clock));
-    peers.set_archive_rate(config.compaction_rate_bytes);
+    peers.set_archive_rate(config.archive_rate_bytes);
+    peers.set_remote_cache_bytes(usize::try_from(config.remote_cache_bytes).unwrap_or(usize::MAX));
     let service = PeerService::new(peers.clone());
     front.peers.open(PeerServer { identity: this, service: service.clone(), registry });
     Ok(PeerConnections { peers, peer_client, service })

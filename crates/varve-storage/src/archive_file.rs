@@ -41,8 +41,9 @@ impl ArchiveName {
         dir.join(self.encode())
     }
 
+    /// Whether the manifest wants this file on the disk.
     pub(crate) fn is_listed(&self, manifest: &Manifest) -> bool {
-        manifest.files_from(self.start).first().is_some_and(|file| Self::of(file) == *self)
+        manifest.files_from(self.start).first().is_some_and(|file| file.is_local() && Self::of(file) == *self)
     }
 
     fn encode(&self) -> String {
@@ -55,12 +56,7 @@ impl ArchiveName {
         let start = Offset::new(parts.next()?.parse().ok()?);
         let end = Offset::new(parts.next()?.parse().ok()?);
         let version = parts.next()?.parse().ok()?;
-        let hex = parts.next()?;
-        let mut hash = [0; 32];
-        for (place, byte) in hash.iter_mut().enumerate() {
-            *byte = u8::from_str_radix(hex.get(2 * place..2 * place + 2)?, 16).ok()?;
-        }
-        let name = Self { start, end, version, hash: FileName(hash) };
+        let name = Self { start, end, version, hash: parts.next()?.parse().ok()? };
         (start < end && end <= Offset::MAX && name.encode() == text).then_some(name)
     }
 }

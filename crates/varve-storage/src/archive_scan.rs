@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use std::ops::{ControlFlow, Range};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use varve_archive::{FileEntry, FormatError, Manifest, StoredBatch};
+use varve_archive::{FileEntry, FormatError, Manifest, Place, StoredBatch};
 use varve_env::disk::Disk;
 use varve_types::{Offset, PartitionId, Timestamp};
 
@@ -26,6 +26,8 @@ pub enum ArchivePart {
     Batch(StoredBatch, Range<Offset>),
     /// Offsets whose records this replica lacks, or cannot read. Compaction may have removed some of them anyway.
     Missing(Range<Offset>),
+    /// Offsets whose records this replica lacks because they are in the store of the cluster, or in a backup.
+    InStore(Range<Offset>, Place),
 }
 
 /// The archive of a partition that is not in use.
@@ -114,7 +116,11 @@ impl<'a> ArchiveScan<'a> {
             let later_starts = sources.iter().map(|file| file.start).filter(|start| *start > from);
             let after_damage = containing().map(|file| self.first_readable(file, from));
             next = later_starts.chain(after_damage).fold(range.end.min(self.tail_start), Offset::min);
-            if visit(ArchivePart::Missing(from..next)).is_break() {
+            let part = match listed.filter(|file| !file.is_local()) {
+                Some(file) => ArchivePart::InStore(from..next, file.place),
+                None => ArchivePart::Missing(from..next),
+            };
+            if visit(part).is_break() {
                 return Ok(ControlFlow::Break(()));
             }
         }
@@ -194,6 +200,7 @@ fn unlisted_entry(name: &ArchiveName, size_bytes: u64) -> FileEntry {
     FileEntry {
         name: name.hash,
         size_bytes,
+        place: Place::Local,
         start: name.start,
         end: name.end,
         version: name.version,

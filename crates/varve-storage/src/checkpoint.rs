@@ -23,6 +23,8 @@ const _: () = {
     let tables_bytes = PRODUCERS_MAX * (producer_bytes + 2 * Transactions::MARK_BYTES);
     let manifest_bytes = FILES_MAX * FileEntry::ENCODED_BYTES;
     assert!(1024 + BODY_BYTES_MAX + tables_bytes + manifest_bytes <= FRAME_BODY_BYTES_MAX);
+    // The largest import fits into an entry.
+    assert!(1024 + manifest_bytes <= BODY_BYTES_MAX);
 };
 
 /// The newest membership of a Raft group.
@@ -40,7 +42,7 @@ pub struct StoredMembership {
 pub struct EndState {
     /// The offset that the next record gets.
     pub next_offset: Offset,
-    /// The first offset that is kept, according to the [`Trim`](crate::EntryKind::Trim) entries.
+    /// The first offset that is kept, according to the [`Trim`](crate::EntryKind::Trim) and import entries.
     pub log_start_offset: Offset,
     /// The last entry; `None` if there never was one.
     pub last: Option<LogId>,
@@ -50,8 +52,8 @@ pub struct EndState {
     pub membership: Option<StoredMembership>,
     /// The newest batches of each idempotent producer. Shared: while a clone exists, the next append copies the table.
     pub producers: Arc<ProducerTable>,
-    /// The files of the archive, according to the [`Archive`](crate::EntryKind::Archive) and trim entries. Shared like
-    /// the producers.
+    /// The files of the archive, according to the [`Archive`](crate::EntryKind::Archive), import and trim entries. Shared
+    /// like the producers.
     pub manifest: Arc<Manifest>,
     /// The open and the recently ended transactions.
     pub transactions: Transactions,
@@ -168,7 +170,7 @@ impl EndState {
     /// reach the same state. `producers_max` is the log's [`PartitionConfig::producers_max`](crate::PartitionConfig).
     ///
     /// A change of the manifest has no effect unless it was made for this version of the manifest and for the newest
-    /// membership, and ends at or before the next offset.
+    /// membership, and ends at or before the next offset. An import has no effect unless the next offset is 0.
     pub fn apply(&mut self, entry: &Entry, batch: Option<&Batch>, producers_max: usize) {
         match entry.kind {
             EntryKind::Blank | EntryKind::Command => {}
@@ -185,6 +187,7 @@ impl EndState {
                 self.trim_manifest();
             }
             EntryKind::Archive => self.apply_manifest_change(entry),
+            EntryKind::Import => self.apply_import(entry),
         }
         self.next_offset = entry.next_offset();
         self.last = Some(entry.log_id);
@@ -205,6 +208,15 @@ impl EndState {
         {
             // A trim may have passed the new file while it was built.
             self.trim_manifest();
+        }
+    }
+
+    fn apply_import(&mut self, entry: &Entry) {
+        if self.next_offset == Offset::default()
+            && let Some(log) = entry.archived_log().filter(|log| log.end() == entry.base_offset)
+        {
+            self.log_start_offset = log.log_start();
+            Arc::make_mut(&mut self.manifest).import(&log);
         }
     }
 
@@ -282,7 +294,7 @@ mod tests {
     use super::*;
     use crate::TransactionMark;
     use std::collections::BTreeMap;
-    use varve_archive::{FileName, ManifestChange};
+    use varve_archive::{FileName, ManifestChange, Place};
 
     fn state() -> EndState {
         let mut producers = ProducerTable::default();
@@ -329,6 +341,7 @@ mod tests {
         let file = FileEntry {
             name: FileName([7; 32]),
             size_bytes: 1000,
+            place: Place::Local,
             start,
             end,
             version,

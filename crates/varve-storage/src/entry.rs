@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use std::fmt;
-use varve_archive::ManifestChange;
+use varve_archive::{ArchivedLog, ManifestChange};
 use varve_types::{Batch, BatchError, Index, Offset, Term, Timestamp};
 
 /// The type of an entry. The discriminant is stored in the frame.
@@ -21,6 +21,9 @@ pub enum EntryKind {
     Trim = 5,
     /// A change of the manifest of the partition's archive.
     Archive = 6,
+    /// The records with which a restored or branched partition begins. The codes before it are those of frames without
+    /// an entry.
+    Import = 10,
 }
 
 /// An entry of a log. Cheap to clone, since clones share the body.
@@ -37,7 +40,7 @@ pub struct Entry {
     pub base_offset: Offset,
     /// Number of records; 0 unless the entry is a batch.
     pub record_count: u32,
-    /// The batch, the offset of a trim, a change of the manifest, or opaque data of the log's owner.
+    /// The batch, the offset of a trim, a change of the manifest, an archived log, or opaque data of the log's owner.
     pub body: Bytes,
 }
 
@@ -86,6 +89,23 @@ impl Entry {
         Self::opaque(log_id, EntryKind::Archive, append_time, change.encode())
     }
 
+    /// Begins the partition with the records of `log`. Has no effect unless the next offset is still 0. Its append time is
+    /// the last one in `log`, so that later entries are not older than these records.
+    #[must_use]
+    pub fn import(log_id: LogId, log: &ArchivedLog) -> Self {
+        Self::opaque(log_id, EntryKind::Import, log.last_append_time().unwrap_or_default(), log.encode())
+    }
+
+    /// The base offset of this entry in a log with this next offset. The two only differ for an import that has an
+    /// effect: it lets the offsets jump to the end of its records.
+    #[must_use]
+    pub fn base_offset_after(&self, next_offset: Offset) -> Offset {
+        if next_offset > Offset::default() {
+            return next_offset;
+        }
+        self.archived_log().map_or(next_offset, |log| log.end())
+    }
+
     /// The offset after the entry's last record.
     ///
     /// # Panics
@@ -113,6 +133,15 @@ impl Entry {
             return None;
         }
         ManifestChange::decode(self.body.clone())
+    }
+
+    /// The content of an [`EntryKind::Import`] entry; `None` for other kinds and for a malformed import.
+    #[must_use]
+    pub fn archived_log(&self) -> Option<ArchivedLog> {
+        if self.kind != EntryKind::Import {
+            return None;
+        }
+        ArchivedLog::decode(self.body.clone())
     }
 
     /// The record batch of a [`EntryKind::Batch`] entry. The batch's checksum is not verified, since the frame's

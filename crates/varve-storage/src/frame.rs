@@ -55,6 +55,7 @@ impl FrameKind {
             7 => Self::Checkpoint,
             8 => Self::Marker,
             9 => Self::Votes,
+            10 => Self::Entry(EntryKind::Import),
             _ => return None,
         })
     }

@@ -25,8 +25,8 @@ pub fn frames(data: &[u8]) {
     scan_frames(&with_checksums(data));
 }
 
-/// Decodes `data` as a checkpoint, a change of the manifest, an index, the checkpoint of a clean shutdown, and a
-/// segment header.
+/// Decodes `data` as a checkpoint, a change of the manifest, an import, an index, the checkpoint of a clean shutdown,
+/// and a segment header.
 ///
 /// # Panics
 /// If a decoder accepts bytes that encode differently.
@@ -41,6 +41,10 @@ pub fn checkpoints(data: &[u8]) {
     let first = Entry { base_offset: Offset::MAX, ..first };
     state.apply(&first, None, 0);
     state.apply(&Entry { kind: EntryKind::Archive, body: bytes.clone(), ..first }, None, 0);
+    assert_eq!(EndState::decode(state.encode()), Some(state));
+    let mut state = EndState::default();
+    let import = Entry { kind: EntryKind::Import, body: bytes.clone(), ..first };
+    state.apply(&Entry { base_offset: import.base_offset_after(state.next_offset), ..import }, None, 0);
     assert_eq!(EndState::decode(state.encode()), Some(state));
     if let Some(index) = SparseIndex::decode(&mut bytes.clone()) {
         let mut out = Vec::new();

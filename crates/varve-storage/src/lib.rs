@@ -64,6 +64,6 @@ pub use producers::{ProducerCheck, ProducerTable};
 pub use read_only::ReadOnlyStorage;
 pub use storage::{QUARANTINED_MAX, Storage, list_files, nested_data_dirs};
 pub use transactions::{TransactionMark, Transactions};
-pub use varve_archive::{BoundedRead, StoredBatch, TimestampedOffset};
+pub use varve_archive::{BoundedRead, Place, StoredBatch, TimestampedOffset};
 pub use verify::{Finding, Severity, Summary, verify};
 pub use votes::{Vote, VoteDone, VoteStore};

@@ -27,10 +27,12 @@ pub(crate) struct Expected {
 
 impl Expected {
     fn accepts(&self, header: &FrameHeader) -> bool {
+        let may_jump =
+            header.kind == FrameKind::Entry(EntryKind::Import) && self.base_offset == Offset::default();
         matches!(header.kind, FrameKind::Entry(_) | FrameKind::Votes)
             && header.index == self.index
             && header.term >= self.term
-            && header.base_offset == self.base_offset
+            && (header.base_offset == self.base_offset || may_jump)
     }
 
     fn after(header: &FrameHeader) -> Self {

@@ -2,6 +2,7 @@
 
 use crate::atomic_file::remove_file;
 use crate::lru::Lru;
+use crate::open_logs::OpenLogs;
 use crate::pool::Pool;
 use crate::segment::SegmentKey;
 use crate::space::{FreeSpace, Headroom};
@@ -38,6 +39,7 @@ pub(crate) struct Shared {
     pub(crate) entropy: Arc<dyn Entropy>,
     pub(crate) dir: PathBuf,
     pub(crate) config: StorageConfig,
+    pub(crate) logs: OpenLogs,
     pub(crate) files: Lru<SegmentKey, Arc<dyn DiskFile>>,
     pub(crate) indexes: Lru<SegmentKey, Arc<SparseIndex>>,
     /// Open archive files, by partition and serial number.
@@ -71,6 +73,7 @@ impl Shared {
         telemetry: &Telemetry,
     ) -> Self {
         Self {
+            logs: OpenLogs::default(),
             files: Lru::new(config.read_files_max),
             indexes: Lru::new(CACHED_INDEXES_MAX),
             archive_readers: Lru::new(config.read_files_max / 2),

@@ -9,6 +9,9 @@ use varve_env::disk::DiskSpace;
 /// The reserve is at most this fraction of the disk (1/n).
 const RESERVE_DISK_PARTS: u64 = 20;
 
+/// Background copies leave this many bytes free beyond the reserve, or a tenth of the disk if that is less.
+const COPY_MARGIN_BYTES_MAX: u64 = 1024 * 1024 * 1024;
+
 /// How much of the reserve a write must leave free.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Headroom {
@@ -26,6 +29,7 @@ pub(crate) struct FreeSpace {
     /// [`StorageConfig::reserve_bytes`](crate::StorageConfig::reserve_bytes).
     reserve_bytes_max: u64,
     reserve_bytes: AtomicU64,
+    copy_margin_bytes: AtomicU64,
     /// Bytes of the entries that were accepted since the start, and of the zeros that were written ahead. An entry
     /// counts with its memory, which is more than its frame.
     accepted_bytes: AtomicU64,
@@ -42,6 +46,7 @@ impl FreeSpace {
         Self {
             reserve_bytes_max,
             reserve_bytes: AtomicU64::new(0),
+            copy_margin_bytes: AtomicU64::new(0),
             accepted_bytes: AtomicU64::new(0),
             written_bytes: AtomicU64::new(0),
             accepted_bytes_max: AtomicU64::new(u64::MAX),
@@ -58,6 +63,7 @@ impl FreeSpace {
         };
         let reserve_bytes = self.reserve_bytes_max.min(space.total_bytes / RESERVE_DISK_PARTS);
         self.reserve_bytes.store(reserve_bytes, Ordering::Relaxed);
+        self.copy_margin_bytes.store(COPY_MARGIN_BYTES_MAX.min(space.total_bytes / 10), Ordering::Relaxed);
         self.accepted_bytes_max.store(written_bytes.saturating_add(space.available_bytes), Ordering::Relaxed);
     }
 
@@ -89,6 +95,11 @@ impl FreeSpace {
         let accepted_bytes = self.accepted_bytes.load(Ordering::Relaxed);
         let needed_bytes = accepted_bytes.saturating_add(bytes).saturating_add(kept_bytes);
         needed_bytes <= self.accepted_bytes_max.load(Ordering::Relaxed)
+    }
+
+    /// Whether a background copy of `bytes` leaves ample space for new records.
+    pub(crate) fn fits_copy(&self, bytes: u64) -> bool {
+        self.fits(bytes.saturating_add(self.copy_margin_bytes.load(Ordering::Relaxed)), Headroom::Whole)
     }
 
     /// Counts accepted bytes, so that a burst between two measurements does not use up the reserve.

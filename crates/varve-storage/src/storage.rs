@@ -5,7 +5,7 @@ use crate::atomic_file::{
 };
 use crate::checkpoint::PRODUCERS_MAX;
 use crate::log::{LogInner, Op, create_first_segment, recover};
-use crate::open_logs::{OpenLogs, Reservation};
+use crate::open_logs::Reservation;
 use crate::pool::Pool;
 use crate::segment::SegmentName;
 use crate::shared::Shared;
@@ -52,7 +52,6 @@ struct StorageInner {
     node: Mutex<NodeFile>,
     votes: VoteStore,
     queues: Vec<Arc<WriterQueue>>,
-    logs: OpenLogs,
     workers: Mutex<Vec<WorkerHandle>>,
 }
 
@@ -107,7 +106,6 @@ impl Storage {
             node: Mutex::new(NodeFile { content: node, is_set_aside: false }),
             votes,
             queues,
-            logs: OpenLogs::default(),
             workers: Mutex::default(),
         }));
         // After a failure, dropping the storage ends the workers that were started.
@@ -226,7 +224,7 @@ impl Storage {
     ) -> Result<PartitionLog, OpenError> {
         self.check_open()?;
         check_partition_config(&config)?;
-        let reserved = self.0.logs.reserve(id);
+        let reserved = self.0.shared.logs.reserve(id);
         if self.partition_exists(id)? {
             return Err(OpenError::PartitionExists { id });
         }
@@ -252,7 +250,7 @@ impl Storage {
     ) -> Result<PartitionLog, OpenError> {
         self.check_open()?;
         check_partition_config(&config)?;
-        self.recover_partition(self.0.logs.reserve(id), config)
+        self.recover_partition(self.0.shared.logs.reserve(id), config)
     }
 
     /// Closes a partition, so that it can be opened again while others still have handles of it: writes and syncs all
@@ -261,7 +259,7 @@ impl Storage {
     /// # Errors
     /// If a file could not be written. The next opening then recovers as after a crash.
     pub fn close_partition(&self, id: PartitionId) -> Result<(), OpenError> {
-        let reserved = self.0.logs.reserve(id);
+        let reserved = self.0.shared.logs.reserve(id);
         let Some(log) = close_log(&reserved, Op::Close) else { return Ok(()) };
         let close_error = log.writer().take_close_error();
         match close_error {
@@ -277,7 +275,7 @@ impl Storage {
     /// If it does not exist, or a file operation fails.
     pub fn remove_partition(&self, id: PartitionId) -> Result<(), OpenError> {
         self.check_open()?;
-        let reserved = self.0.logs.reserve(id);
+        let reserved = self.0.shared.logs.reserve(id);
         self.finish_earlier_removal(id)?;
         if !self.partition_exists(id)? {
             return Err(OpenError::NoSuchPartition { id });
@@ -293,7 +291,7 @@ impl Storage {
     /// If a file operation fails. The call can be repeated.
     pub fn delete_partition(&self, id: PartitionId) -> Result<(), OpenError> {
         self.check_open()?;
-        let reserved = self.0.logs.reserve(id);
+        let reserved = self.0.shared.logs.reserve(id);
         self.finish_earlier_removal(id)?;
         if self.partition_exists(id)? {
             self.remove_directory(&reserved)?;
@@ -314,7 +312,7 @@ impl Storage {
         self.check_open()?;
         let disk = &*self.0.shared.disk;
         let dir = self.partition_dir(id);
-        let reserved = self.0.logs.reserve(id);
+        let reserved = self.0.shared.logs.reserve(id);
         if !self.partition_exists(id)? {
             if self.0.votes.get(id).is_some() {
                 removal::create_marker(disk, &dir)?;
@@ -373,7 +371,7 @@ impl Storage {
     pub fn mark_rejoined(&self, log: &PartitionLog) -> Result<(), OpenError> {
         let id = log.id();
         // A removal closes the log while it has the reservation.
-        let _reserved = self.0.logs.reserve(id);
+        let _reserved = self.0.shared.logs.reserve(id);
         if log.stopped().is_none() {
             removal::remove_marker(&*self.0.shared.disk, &self.partition_dir(id))?;
         }
@@ -392,7 +390,7 @@ impl Storage {
         if let Some(waker) = self.0.queues.first().and_then(|queue| queue.request_space_check()) {
             waker.wake();
         }
-        for log in self.0.logs.all() {
+        for log in self.0.shared.logs.all() {
             log.tick();
         }
     }
@@ -424,7 +422,7 @@ impl Storage {
     /// # Errors
     /// If a file could not be written. The next start then recovers as after a crash.
     pub fn close(&self) -> Result<(), OpenError> {
-        let logs = self.0.logs.close();
+        let logs = self.0.shared.logs.close();
         for log in &logs {
             log.stop(StopReason::Closed);
             log.enqueue([Op::Close]);
@@ -557,7 +555,7 @@ impl Storage {
 
 impl Drop for StorageInner {
     fn drop(&mut self) {
-        for log in self.logs.all() {
+        for log in self.shared.logs.all() {
             log.stop(StopReason::Closed);
         }
         self.votes.close();

@@ -55,7 +55,7 @@ pub struct Summary {
     pub partitions: u64,
     /// Segments.
     pub segments: u64,
-    /// Archive files that a manifest lists, and that exist.
+    /// Local archive files that a manifest lists, and that exist.
     pub archive_files: u64,
     /// Valid entries.
     pub entries: u64,
@@ -177,7 +177,7 @@ impl Verifier<'_> {
         Ok(())
     }
 
-    /// Verifies the files that the manifest at the end of the log lists.
+    /// Verifies the local files that the manifest at the end of the log lists.
     fn verify_archive(&mut self, dir: &Path, id: PartitionId) -> Result<(), OpenError> {
         let mut scan = match ArchiveScan::open(self.segment_disk, dir, id) {
             Ok(scan) => scan,
@@ -194,10 +194,13 @@ impl Verifier<'_> {
         for name in scan.listing.files.keys().filter(|name| !name.is_listed(&scan.manifest)) {
             self.add_note(
                 &name.path(&scan.dir),
-                "the manifest does not list the file: it is new, or was replaced",
+                "the manifest does not list the file: it is new, was replaced, or has moved to a store",
             );
         }
         for (range, listed) in scan.ranges() {
+            if listed.is_some_and(|file| !file.is_local()) {
+                continue;
+            }
             match listed.filter(|file| scan.listing.files.contains_key(&ArchiveName::of(file))) {
                 Some(file) => self.verify_archive_file(&mut scan, &file)?,
                 None => self.verify_substitutes(&mut scan, range, listed)?,

@@ -148,6 +148,12 @@ reasons! {
     DataLoss = "DATA_LOSS", Never, happened: false, [FILE, POSITION];
     /// The server cannot use one of its files. If a disk sync failed, it accepts no writes until it is restarted.
     StorageStopped = "STORAGE_STOPPED", Idempotent, happened: true, [];
+    /// An object store does not answer, or returns wrong data.
+    StoreUnavailable = "STORE_UNAVAILABLE", Always, happened: false, [];
+    /// An object store cannot be used with this address, or with the credentials of a server.
+    StoreRejected = "STORE_REJECTED", Never, happened: false, [];
+    /// The store has no such backup.
+    BackupNotFound = "BACKUP_NOT_FOUND", Never, happened: false, [];
     /// The server is shutting down.
     ShuttingDown = "SHUTTING_DOWN", Always, happened: false, [];
     /// There was no response before the deadline.

@@ -10,8 +10,8 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use varve_types::TopicName;
 
 use crate::commands::{
-    acl, bench, cert, cluster, completion, console, consume, context, debug, dev, export, get, gossip, group,
-    health, produce, server, topic, user, verify, version,
+    acl, backup, bench, cert, cluster, completion, console, consume, context, debug, dev, export, get,
+    gossip, group, health, produce, server, topic, user, verify, version,
 };
 use crate::context::{ContextChoice, ContextName, Target};
 use crate::failure::Failure;
@@ -113,6 +113,10 @@ pub(crate) enum Command {
     /// Show and manage the cluster and its servers
     #[command(subcommand)]
     Cluster(cluster::ClusterCommand),
+    /// Back up the cluster to a bucket or directory; list, verify and prune backups
+    Backup(backup::BackupArgs),
+    /// Restore topics, consumer groups and users from a backup
+    Restore(backup::RestoreArgs),
     /// Create the key that encrypts gossip between servers
     #[command(subcommand)]
     Gossip(gossip::GossipCommand),

@@ -1,6 +1,7 @@
 //! The commands, one module each, and the modules that they share: `connection` and `watch`.
 
 pub(crate) mod acl;
+pub(crate) mod backup;
 pub(crate) mod bench;
 pub(crate) mod cert;
 pub(crate) mod cluster;
@@ -48,6 +49,8 @@ pub(crate) fn run(cli: Cli) -> Result<(), Failure> {
         Command::Group(command) => block_on(group::run(command, verbosity)),
         Command::Console(args) => block_on(console::run(args, verbosity)),
         Command::Cluster(command) => block_on(cluster::run(command, verbosity)),
+        Command::Backup(args) => block_on(backup::run(args, verbosity)),
+        Command::Restore(args) => block_on(backup::restore(args, verbosity)),
         Command::Gossip(command) => gossip::run(command, verbosity),
         Command::Cert(command) => cert::run(command, verbosity),
         Command::Acl(command) => block_on(acl::run(command)),

@@ -138,6 +138,7 @@ fn exit_code(reason: Reason) -> Exit {
         | Reason::ShuttingDown
         | Reason::Overloaded
         | Reason::DiskFull
+        | Reason::StoreUnavailable
         | Reason::StorageStopped => Exit::Unavailable,
         Reason::PermissionDenied | Reason::Unauthenticated | Reason::TlsFailed => Exit::Auth,
         Reason::TopicNotFound
@@ -145,6 +146,7 @@ fn exit_code(reason: Reason) -> Exit {
         | Reason::PartitionNotFound
         | Reason::NodeNotFound
         | Reason::GroupNotFound
+        | Reason::BackupNotFound
         | Reason::UserNotFound => Exit::NotFound,
         Reason::TopicExists
         | Reason::UserExists
@@ -160,6 +162,7 @@ fn exit_code(reason: Reason) -> Exit {
         | Reason::ExpectedOffsetMismatch
         | Reason::Fenced
         | Reason::OutOfOrderSequence
+        | Reason::StoreRejected
         | Reason::UnknownProducer => Exit::Precondition,
         Reason::OffsetTrimmed | Reason::OffsetBeyondTail => Exit::OutOfRange,
         Reason::Deadline => Exit::Timeout,
@@ -224,6 +227,13 @@ fn api_hint(error: &ApiError) -> Option<String> {
         Reason::DiskFull => "free space on the disk of the server; it then accepts records again",
         Reason::DataLoss => "stop the server and run `varve verify` on its data directory",
         Reason::StorageStopped => "check the log and the disk of the server; after a failed sync, restart it",
+        Reason::StoreUnavailable => {
+            "check the store and the servers' connections to it; then run the command again"
+        }
+        Reason::StoreRejected => {
+            "the servers use the store with their own credentials; a directory must be shared by all of them"
+        }
+        Reason::BackupNotFound => "`varve backup list STORE` lists the backups",
         Reason::Deadline => {
             "`varve cluster health` shows missing servers and full disks; if there are none, use a longer --timeout"
         }

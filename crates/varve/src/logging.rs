@@ -31,7 +31,7 @@ const FALSE_ALARMS: &str = "memberlist_core=off,memberlist_net=off,openraft::raf
 
 /// Rules for libraries that log too much at `info` and `warn`: serf, for example, warns about every stopped node. They
 /// apply to these two levels, also in a filter with further rules.
-const QUIET_LIBRARIES: &str = "openraft=error,memberlist=off,serf=error,serf_core=error,";
+const QUIET_LIBRARIES: &str = "openraft=error,memberlist=off,serf=error,serf_core=error,object_store=warn,";
 
 /// Size of the recent lines that are kept for `varve debug bundle`.
 const RECENT_BYTES_MAX: usize = 1024 * 1024;

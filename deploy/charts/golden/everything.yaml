@@ -364,6 +364,8 @@ spec:
               value: /etc/varve/admin/key.pem
             - name: RUST_BACKTRACE
               value: "1"
+          envFrom:
+            - secretRef: { name: "store-credentials" }
           ports:
             - { name: grpc, containerPort: 8400 }
             - { name: gossip, containerPort: 8401 }
@@ -545,6 +547,132 @@ spec:
               - { key: ca.pem, path: ca.pem }
               - { key: admin.pem, path: cert.pem }
               - { key: admin-key.pem, path: key.pem }
+---
+# Source: varve/templates/backup.yaml
+# Only sends requests. The servers write to the store, with their credentials.
+apiVersion: batch/v1
+kind: CronJob
+metadata:
+  name: log-varve-backup
+  namespace: logs
+  labels:
+    app.kubernetes.io/name: varve
+    app.kubernetes.io/instance: log
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: varve-0.1.0
+    team: storage
+    app.kubernetes.io/component: backup
+  annotations:
+    owner: storage@example.com
+spec:
+  schedule: "@daily"
+  suspend: false
+  concurrencyPolicy: Forbid
+  jobTemplate:
+    spec:
+      backoffLimit: 3
+      # A run that hangs must not block all later ones. The next run keeps what this one has uploaded.
+      activeDeadlineSeconds: 43200
+      template:
+        metadata:
+          labels:
+            app.kubernetes.io/name: varve
+            app.kubernetes.io/instance: log
+            app.kubernetes.io/version: "0.1.0"
+            app.kubernetes.io/managed-by: Helm
+            helm.sh/chart: varve-0.1.0
+            team: storage
+            app.kubernetes.io/component: backup
+        spec:
+          restartPolicy: Never
+          automountServiceAccountToken: false
+          enableServiceLinks: false
+          securityContext:
+            fsGroup: 65532
+            fsGroupChangePolicy: OnRootMismatch
+            runAsGroup: 65532
+            runAsNonRoot: true
+            runAsUser: 65532
+            seccompProfile:
+              type: RuntimeDefault
+          imagePullSecrets:
+            - name: registry
+          nodeSelector:
+            kubernetes.io/arch: amd64
+          tolerations:
+            - effect: NoSchedule
+              key: log
+              operator: Exists
+          # Old backups are deleted only after a new one is complete.
+          initContainers:
+            -
+              name: backup
+              image: registry.example.com/varve:0.1.0@sha256:0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef
+              imagePullPolicy: Always
+              securityContext:
+                allowPrivilegeEscalation: false
+                capabilities:
+                  drop:
+                  - ALL
+                readOnlyRootFilesystem: true
+              resources:
+                requests: { cpu: 10m, memory: 32Mi }
+                limits: { memory: 128Mi }
+              args:
+                - backup
+                - s3://backups/varve?endpoint=https://s3.example.com&region=north
+              env:
+                - name: VARVE_SERVER
+                  value: varve://log-varve.logs.svc.cluster.local:8400
+                - name: VARVE_TLS_CA_FILE
+                  value: /etc/varve/admin/ca.pem
+                - name: VARVE_TLS_CERT_FILE
+                  value: /etc/varve/admin/cert.pem
+                - name: VARVE_TLS_KEY_FILE
+                  value: /etc/varve/admin/key.pem
+              volumeMounts:
+                - { name: admin, mountPath: /etc/varve/admin, readOnly: true }
+          containers:
+            -
+              name: prune
+              image: registry.example.com/varve:0.1.0@sha256:0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef
+              imagePullPolicy: Always
+              securityContext:
+                allowPrivilegeEscalation: false
+                capabilities:
+                  drop:
+                  - ALL
+                readOnlyRootFilesystem: true
+              resources:
+                requests: { cpu: 10m, memory: 32Mi }
+                limits: { memory: 128Mi }
+              args:
+                - backup
+                - prune
+                - s3://backups/varve?endpoint=https://s3.example.com&region=north
+                - --keep
+                - 90d
+              env:
+                - name: VARVE_SERVER
+                  value: varve://log-varve.logs.svc.cluster.local:8400
+                - name: VARVE_TLS_CA_FILE
+                  value: /etc/varve/admin/ca.pem
+                - name: VARVE_TLS_CERT_FILE
+                  value: /etc/varve/admin/cert.pem
+                - name: VARVE_TLS_KEY_FILE
+                  value: /etc/varve/admin/key.pem
+              volumeMounts:
+                - { name: admin, mountPath: /etc/varve/admin, readOnly: true }
+          volumes:
+            - name: admin
+              secret:
+                secretName: log-varve-tls
+                defaultMode: 0440
+                items:
+                  - { key: ca.pem, path: ca.pem }
+                  - { key: admin.pem, path: cert.pem }
+                  - { key: admin-key.pem, path: key.pem }
 ---
 # Source: varve/templates/certificates-job.yaml
 # Creates a CA and the certificates before all other objects. `varve cert` writes them to files, and kubectl stores these in two Secrets:

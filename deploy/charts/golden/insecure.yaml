@@ -317,6 +317,71 @@ spec:
             - name: VARVE_SERVER
               value: varve://log-varve-0.log-varve-headless.logs.svc.cluster.local:8400
 ---
+# Source: varve/templates/backup.yaml
+# Only sends requests. The servers write to the store, with their credentials.
+apiVersion: batch/v1
+kind: CronJob
+metadata:
+  name: log-varve-backup
+  namespace: logs
+  labels:
+    app.kubernetes.io/name: varve
+    app.kubernetes.io/instance: log
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: varve-0.1.0
+    app.kubernetes.io/component: backup
+spec:
+  schedule: "17 * * * *"
+  suspend: true
+  concurrencyPolicy: Forbid
+  jobTemplate:
+    spec:
+      backoffLimit: 3
+      # A run that hangs must not block all later ones. The next run keeps what this one has uploaded.
+      activeDeadlineSeconds: 43200
+      template:
+        metadata:
+          labels:
+            app.kubernetes.io/name: varve
+            app.kubernetes.io/instance: log
+            app.kubernetes.io/version: "0.1.0"
+            app.kubernetes.io/managed-by: Helm
+            helm.sh/chart: varve-0.1.0
+            app.kubernetes.io/component: backup
+        spec:
+          restartPolicy: Never
+          automountServiceAccountToken: false
+          enableServiceLinks: false
+          securityContext:
+            fsGroup: 65532
+            fsGroupChangePolicy: OnRootMismatch
+            runAsGroup: 65532
+            runAsNonRoot: true
+            runAsUser: 65532
+            seccompProfile:
+              type: RuntimeDefault
+          containers:
+            -
+              name: backup
+              image: varve:0.1.0
+              imagePullPolicy: IfNotPresent
+              securityContext:
+                allowPrivilegeEscalation: false
+                capabilities:
+                  drop:
+                  - ALL
+                readOnlyRootFilesystem: true
+              resources:
+                requests: { cpu: 10m, memory: 32Mi }
+                limits: { memory: 128Mi }
+              args:
+                - backup
+                - gs://backups
+              env:
+                - name: VARVE_SERVER
+                  value: varve://log-varve.logs.svc.cluster.local:8400
+---
 # Source: varve/templates/tests/cluster.yaml
 apiVersion: v1
 kind: ConfigMap

@@ -35,6 +35,12 @@ persistence:
   storageClass: fast
   annotations: { backup: "no" }
   whenDeleted: Delete
+objectStorage:
+  existingSecret: store-credentials
+backup:
+  store: s3://backups/varve?endpoint=https://s3.example.com&region=north
+  schedule: "@daily"
+  keep: 90d
 service:
   type: LoadBalancer
   annotations: { example.com/internal: "true" }

@@ -13,3 +13,7 @@ podDisruptionBudget:
   enabled: false
 rack:
   fromPodLabel: ""
+backup:
+  store: gs://backups
+  keep: ""
+  suspend: true

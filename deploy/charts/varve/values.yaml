@@ -88,6 +88,20 @@ persistence:
   # -- What happens to the volumes of removed servers
   whenScaled: Retain
 
+objectStorage:
+  # -- A Secret whose keys become environment variables of the servers, such as `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`. For a role, use `serviceAccount.annotations`
+  existingSecret: ""
+
+backup:
+  # -- Address of a store, such as `s3://company-backups/varve`. Creates a CronJob that [backs up the cluster](#backups) there
+  store: ""
+  # -- When the CronJob runs
+  schedule: "17 * * * *"
+  # -- After each backup, delete those that are older than this; `""` keeps all
+  keep: 30d
+  # -- Pause the CronJob, for example until a new cluster is restored
+  suspend: false
+
 rack:
   # -- Pod label that contains the rack. Kubernetes 1.35 and newer copies the zone there. Without this label, servers have no rack
   fromPodLabel: topology.kubernetes.io/zone

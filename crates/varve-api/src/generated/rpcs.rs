@@ -164,6 +164,26 @@ impl Rpc for v1::DeleteGroupRequest {
     const IS_IDEMPOTENT: bool = false;
     type Response = v1::DeleteGroupResponse;
 }
+impl Rpc for v1::ListBackupsRequest {
+    const PATH: &'static str = "/varve.v1.BackupService/ListBackups";
+    const IS_IDEMPOTENT: bool = true;
+    type Response = v1::ListBackupsResponse;
+}
+impl Rpc for v1::GetBackupPolicyRequest {
+    const PATH: &'static str = "/varve.v1.BackupService/GetBackupPolicy";
+    const IS_IDEMPOTENT: bool = true;
+    type Response = v1::GetBackupPolicyResponse;
+}
+impl Rpc for v1::SetStoreRequest {
+    const PATH: &'static str = "/varve.v1.BackupService/SetStore";
+    const IS_IDEMPOTENT: bool = true;
+    type Response = v1::SetStoreResponse;
+}
+impl Rpc for v1::DescribeStoreRequest {
+    const PATH: &'static str = "/varve.v1.BackupService/DescribeStore";
+    const IS_IDEMPOTENT: bool = true;
+    type Response = v1::DescribeStoreResponse;
+}
 impl Rpc for v1::SetLogFilterRequest {
     const PATH: &'static str = "/varve.v1.DebugService/SetLogFilter";
     const IS_IDEMPOTENT: bool = false;

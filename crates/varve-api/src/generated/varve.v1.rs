@@ -1751,6 +1751,20 @@ pub struct TopicSettings {
     /// complete, in milliseconds; at least 1. The default is one minute.
     #[prost(uint64, optional, tag = "10")]
     pub segment_ms: ::core::option::Option<u64>,
+    /// Whether old records move from the disks to the cluster's store. It needs a
+    /// store, and a topic without compaction. Records that have moved stay there if
+    /// it is switched off. The default is false.
+    #[prost(bool, optional, tag = "11")]
+    pub remote_storage: ::core::option::Option<bool>,
+    /// Time after their append time at which records move to the store, in
+    /// milliseconds; 0 means no limit. The default is one day, or no limit if
+    /// local_retention_bytes has one.
+    #[prost(uint64, optional, tag = "12")]
+    pub local_retention_ms: ::core::option::Option<u64>,
+    /// Size on the disks beyond which the oldest records of a partition move to the
+    /// store, in bytes. The default is 0, which means no limit.
+    #[prost(uint64, optional, tag = "13")]
+    pub local_retention_bytes: ::core::option::Option<u64>,
 }
 /// CreateTopicRequest describes a new topic.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1812,6 +1826,12 @@ pub struct TopicSummary {
     /// Id, as in Topic.
     #[prost(string, tag = "4")]
     pub id: ::prost::alloc::string::String,
+    /// As in Topic.
+    #[prost(message, optional, tag = "5")]
+    pub origin: ::core::option::Option<TopicOrigin>,
+    /// As in Topic.
+    #[prost(bool, tag = "6")]
+    pub incomplete: bool,
 }
 /// DescribeTopicRequest selects a topic.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1857,6 +1877,39 @@ pub struct Topic {
     /// gets another id.
     #[prost(string, tag = "7")]
     pub id: ::prost::alloc::string::String,
+    /// Where its first records came from; absent unless it was restored, or is a
+    /// branch of a topic that the caller may describe. DescribeTopic sets this field,
+    /// branches and shared_bytes, unless forwarding is disabled for the call.
+    #[prost(message, optional, tag = "8")]
+    pub origin: ::core::option::Option<TopicOrigin>,
+    /// Whether the restore or branch that creates it has not finished. Clients can
+    /// neither read nor write it until then.
+    #[prost(bool, tag = "9")]
+    pub incomplete: bool,
+    /// Names of its branches that the caller may describe.
+    #[prost(string, repeated, tag = "10")]
+    pub branches: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Size of the files that it shares with its source and its branches, in bytes.
+    /// Absent if it has neither, or if a leader did not answer.
+    #[prost(uint64, optional, tag = "11")]
+    pub shared_bytes: ::core::option::Option<u64>,
+}
+/// TopicOrigin is the source of a branch or of a restored topic.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TopicOrigin {
+    /// Name of the source: a topic of this cluster for a branch, or else a topic in
+    /// the backup.
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    /// Address of the backup's store; empty for a branch.
+    #[prost(string, tag = "2")]
+    pub store: ::prost::alloc::string::String,
+    /// Id of the backup; empty for a branch.
+    #[prost(string, tag = "3")]
+    pub backup: ::prost::alloc::string::String,
+    /// Append time up to which records were taken; absent for all records.
+    #[prost(message, optional, tag = "4")]
+    pub until_time: ::core::option::Option<::prost_types::Timestamp>,
 }
 /// Partition is a partition of a topic.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1897,7 +1950,7 @@ pub struct Partition {
     #[prost(uint64, repeated, tag = "10")]
     pub failed: ::prost::alloc::vec::Vec<u64>,
     /// Archive of the replica on the server in seen_by. Absent unless the topic is
-    /// compacted, or still has an archive from earlier compaction.
+    /// compacted or has remote storage, or the partition has archive files.
     #[prost(message, optional, tag = "11")]
     pub archive: ::core::option::Option<PartitionArchive>,
 }
@@ -1905,7 +1958,8 @@ pub struct Partition {
 /// partition, and the state of its compaction.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PartitionArchive {
-    /// Size of the files, in bytes. It is part of the size of the partition.
+    /// Size of the files on the disk, in bytes. It is part of the size of the
+    /// partition.
     #[prost(uint64, tag = "1")]
     pub size_bytes: u64,
     /// Files that the replica lacks, or that are damaged. It fetches them from
@@ -1919,6 +1973,16 @@ pub struct PartitionArchive {
     /// running.
     #[prost(uint32, optional, tag = "4")]
     pub pass_percent: ::core::option::Option<u32>,
+    /// Size of the files in the cluster's store, in bytes.
+    #[prost(uint64, tag = "5")]
+    pub remote_bytes: u64,
+    /// Size of the files that are still read from a backup because they are not
+    /// copied yet, in bytes.
+    #[prost(uint64, tag = "6")]
+    pub restoring_bytes: u64,
+    /// Whether compaction may have removed records of the partition.
+    #[prost(bool, tag = "7")]
+    pub compacted: bool,
 }
 /// AlterTopicRequest changes a topic.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -5416,6 +5480,1342 @@ pub mod group_service_server {
     /// Generated gRPC service name
     pub const SERVICE_NAME: &str = "varve.v1.GroupService";
     impl<T> tonic::server::NamedService for GroupServiceServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+/// BackupProgress is the progress of a long call. The totals are 0 while they are
+/// unknown, and can change.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BackupProgress {
+    /// Number of finished partitions.
+    #[prost(uint64, tag = "1")]
+    pub partitions_done: u64,
+    /// Number of all partitions.
+    #[prost(uint64, tag = "2")]
+    pub partitions_total: u64,
+    /// Size of the finished work, in bytes.
+    #[prost(uint64, tag = "3")]
+    pub bytes_done: u64,
+    /// Size of all work, in bytes.
+    #[prost(uint64, tag = "4")]
+    pub bytes_total: u64,
+}
+/// Backup describes a backup.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Backup {
+    /// Id, unique in its store, such as 20261226T050000.123Z.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    /// Id of the cluster that wrote it.
+    #[prost(string, tag = "2")]
+    pub cluster_id: ::prost::alloc::string::String,
+    /// Time at which it started. It has all records that were acknowledged before.
+    #[prost(message, optional, tag = "3")]
+    pub start_time: ::core::option::Option<::prost_types::Timestamp>,
+    /// Number of topics.
+    #[prost(uint64, tag = "4")]
+    pub topic_count: u64,
+    /// Names of the topics. In a list with more than 1 MiB of names, only the newest
+    /// backups have them.
+    #[prost(string, repeated, tag = "5")]
+    pub topics: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Number of partitions.
+    #[prost(uint64, tag = "6")]
+    pub partitions: u64,
+    /// Number of consumer groups.
+    #[prost(uint64, tag = "7")]
+    pub groups: u64,
+    /// Number of users.
+    #[prost(uint64, tag = "8")]
+    pub users: u64,
+    /// Size of its files, including those shared with other backups, in bytes.
+    #[prost(uint64, tag = "9")]
+    pub size_bytes: u64,
+}
+/// CreateBackupRequest selects a store.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CreateBackupRequest {
+    /// Address of the store.
+    #[prost(string, tag = "1")]
+    pub store: ::prost::alloc::string::String,
+}
+/// CreateBackupResponse contains the progress or the result.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CreateBackupResponse {
+    /// Progress; absent in the last message.
+    #[prost(message, optional, tag = "1")]
+    pub progress: ::core::option::Option<BackupProgress>,
+    /// Result; only in the last message.
+    #[prost(message, optional, tag = "2")]
+    pub result: ::core::option::Option<CreatedBackup>,
+}
+/// CreatedBackup is the result of CreateBackup.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CreatedBackup {
+    /// The new backup.
+    #[prost(message, optional, tag = "1")]
+    pub backup: ::core::option::Option<Backup>,
+    /// Number of files that this call uploaded.
+    #[prost(uint64, tag = "2")]
+    pub uploaded_files: u64,
+    /// Their size, in bytes.
+    #[prost(uint64, tag = "3")]
+    pub uploaded_bytes: u64,
+}
+/// ListBackupsRequest selects a store.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListBackupsRequest {
+    /// Address of the store.
+    #[prost(string, tag = "1")]
+    pub store: ::prost::alloc::string::String,
+}
+/// ListBackupsResponse contains the backups in a store.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListBackupsResponse {
+    /// Backups, oldest first.
+    #[prost(message, repeated, tag = "1")]
+    pub backups: ::prost::alloc::vec::Vec<Backup>,
+}
+/// VerifyBackupRequest selects a backup.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VerifyBackupRequest {
+    /// Address of the store.
+    #[prost(string, tag = "1")]
+    pub store: ::prost::alloc::string::String,
+    /// Id of the backup; absent for the newest one.
+    #[prost(string, optional, tag = "2")]
+    pub backup: ::core::option::Option<::prost::alloc::string::String>,
+}
+/// VerifyBackupResponse contains the progress or the result.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VerifyBackupResponse {
+    /// Progress; absent in the last message.
+    #[prost(message, optional, tag = "1")]
+    pub progress: ::core::option::Option<BackupProgress>,
+    /// Result; only in the last message.
+    #[prost(message, optional, tag = "2")]
+    pub result: ::core::option::Option<VerifiedBackup>,
+}
+/// VerifiedBackup is the result of VerifyBackup.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VerifiedBackup {
+    /// The backup.
+    #[prost(message, optional, tag = "1")]
+    pub backup: ::core::option::Option<Backup>,
+    /// Number of files that were checked.
+    #[prost(uint64, tag = "2")]
+    pub files: u64,
+    /// Their size, in bytes.
+    #[prost(uint64, tag = "3")]
+    pub size_bytes: u64,
+    /// Descriptions of missing and damaged files; empty if the backup is intact.
+    #[prost(string, repeated, tag = "4")]
+    pub problems: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// PruneBackupsRequest selects the backups to keep.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PruneBackupsRequest {
+    /// Address of the store.
+    #[prost(string, tag = "1")]
+    pub store: ::prost::alloc::string::String,
+    /// Backups that are younger than this are kept. Required.
+    #[prost(message, optional, tag = "2")]
+    pub keep: ::core::option::Option<::prost_types::Duration>,
+    /// Only report what would be deleted.
+    #[prost(bool, tag = "3")]
+    pub dry_run: bool,
+}
+/// PruneBackupsResponse contains the progress or the result.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PruneBackupsResponse {
+    /// Progress; absent in the last message. It only shows that the call is running.
+    #[prost(message, optional, tag = "1")]
+    pub progress: ::core::option::Option<BackupProgress>,
+    /// Result; only in the last message.
+    #[prost(message, optional, tag = "2")]
+    pub result: ::core::option::Option<PrunedBackups>,
+}
+/// PrunedBackups is the result of PruneBackups.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PrunedBackups {
+    /// Ids of the deleted backups.
+    #[prost(string, repeated, tag = "1")]
+    pub removed: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Number of remaining backups.
+    #[prost(uint64, tag = "2")]
+    pub kept: u64,
+    /// Number of deleted files.
+    #[prost(uint64, tag = "3")]
+    pub files: u64,
+    /// Their size, in bytes.
+    #[prost(uint64, tag = "4")]
+    pub size_bytes: u64,
+}
+/// GetBackupPolicyRequest selects a backup.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetBackupPolicyRequest {
+    /// Address of the store.
+    #[prost(string, tag = "1")]
+    pub store: ::prost::alloc::string::String,
+    /// Id of the backup; absent for the newest one.
+    #[prost(string, optional, tag = "2")]
+    pub backup: ::core::option::Option<::prost::alloc::string::String>,
+}
+/// GetBackupPolicyResponse contains the policy in a backup.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetBackupPolicyResponse {
+    /// Text of the policy file; absent if the server had none.
+    #[prost(string, optional, tag = "1")]
+    pub policy: ::core::option::Option<::prost::alloc::string::String>,
+}
+/// RestoreBackupRequest selects what to restore.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RestoreBackupRequest {
+    /// Address of the store.
+    #[prost(string, tag = "1")]
+    pub store: ::prost::alloc::string::String,
+    /// Id of the backup; if absent, the server chooses one that suits the time in
+    /// until_time, or else the newest one.
+    #[prost(string, optional, tag = "2")]
+    pub backup: ::core::option::Option<::prost::alloc::string::String>,
+    /// Topics; empty for the whole backup.
+    #[prost(string, repeated, tag = "3")]
+    pub topics: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// New name of the topic. Requires exactly one topic.
+    #[prost(string, optional, tag = "4")]
+    pub rename: ::core::option::Option<::prost::alloc::string::String>,
+    /// Restore only the records that were appended at or before this time.
+    #[prost(message, optional, tag = "5")]
+    pub until_time: ::core::option::Option<::prost_types::Timestamp>,
+    /// Replication factor, 1 to 7; absent for that in the backup.
+    #[prost(uint32, optional, tag = "6")]
+    pub replication_factor: ::core::option::Option<u32>,
+    /// As in TopicSettings; absent for the setting in the backup.
+    #[prost(uint64, optional, tag = "7")]
+    pub retention_ms: ::core::option::Option<u64>,
+}
+/// RestoreBackupResponse contains the progress or the result.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RestoreBackupResponse {
+    /// Progress; absent in the last message.
+    #[prost(message, optional, tag = "1")]
+    pub progress: ::core::option::Option<BackupProgress>,
+    /// Result; only in the last message.
+    #[prost(message, optional, tag = "2")]
+    pub result: ::core::option::Option<RestoredBackup>,
+}
+/// RestoredBackup is the result of RestoreBackup.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RestoredBackup {
+    /// The topics.
+    #[prost(message, repeated, tag = "1")]
+    pub topics: ::prost::alloc::vec::Vec<RestoredTopic>,
+    /// Number of restored consumer groups.
+    #[prost(uint64, tag = "2")]
+    pub groups: u64,
+    /// Number of restored users.
+    #[prost(uint64, tag = "3")]
+    pub users: u64,
+    /// What the caller should know, such as records that retention will delete.
+    #[prost(string, repeated, tag = "4")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// RestoredTopic is a topic that was created from a backup.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RestoredTopic {
+    /// Name in the cluster.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Id of the backup.
+    #[prost(string, tag = "2")]
+    pub backup: ::prost::alloc::string::String,
+    /// Number of partitions.
+    #[prost(uint64, tag = "3")]
+    pub partitions: u64,
+    /// Size of its files, in bytes.
+    #[prost(uint64, tag = "4")]
+    pub size_bytes: u64,
+    /// Whether an earlier call had restored it already.
+    #[prost(bool, tag = "5")]
+    pub existed: bool,
+}
+/// BranchTopicRequest describes a branch.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BranchTopicRequest {
+    /// The existing topic.
+    #[prost(string, tag = "1")]
+    pub source: ::prost::alloc::string::String,
+    /// Name of the new topic.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// Include only the records that were appended at or before this time.
+    #[prost(message, optional, tag = "3")]
+    pub until_time: ::core::option::Option<::prost_types::Timestamp>,
+    /// As in TopicSettings; absent for the setting of the source.
+    #[prost(uint64, optional, tag = "4")]
+    pub retention_ms: ::core::option::Option<u64>,
+}
+/// BranchTopicResponse contains the progress or the result.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct BranchTopicResponse {
+    /// Progress; absent in the last message.
+    #[prost(message, optional, tag = "1")]
+    pub progress: ::core::option::Option<BackupProgress>,
+    /// Result; only in the last message.
+    #[prost(message, optional, tag = "2")]
+    pub result: ::core::option::Option<BranchedTopic>,
+}
+/// BranchedTopic is the result of BranchTopic.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct BranchedTopic {
+    /// The new topic.
+    #[prost(message, optional, tag = "1")]
+    pub topic: ::core::option::Option<Topic>,
+    /// Size of the files that it shares with the source, in bytes.
+    #[prost(uint64, tag = "2")]
+    pub shared_bytes: u64,
+    /// What the caller should know, such as records that retention will delete.
+    #[prost(string, repeated, tag = "3")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// SetStoreRequest selects the store of the cluster.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetStoreRequest {
+    /// Address of the store; absent for none.
+    #[prost(string, optional, tag = "1")]
+    pub store: ::core::option::Option<::prost::alloc::string::String>,
+}
+/// SetStoreResponse confirms the change.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetStoreResponse {}
+/// DescribeStoreRequest requests the store of the cluster.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DescribeStoreRequest {}
+/// DescribeStoreResponse describes the store of the cluster.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DescribeStoreResponse {
+    /// Address of the store; absent if the cluster has none.
+    #[prost(string, optional, tag = "1")]
+    pub store: ::core::option::Option<::prost::alloc::string::String>,
+    /// Descriptions of the problems that servers have with it or with a backup. If
+    /// there are any, the sizes may leave out partitions.
+    #[prost(string, repeated, tag = "2")]
+    pub problems: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Size of the records in the store, in bytes.
+    #[prost(uint64, tag = "3")]
+    pub remote_bytes: u64,
+    /// Size of the records that restored topics still read from backups, in bytes.
+    #[prost(uint64, tag = "4")]
+    pub restoring_bytes: u64,
+    /// The last complete backup of the cluster; absent if there is none.
+    #[prost(message, optional, tag = "5")]
+    pub last_backup: ::core::option::Option<LastBackup>,
+}
+/// LastBackup is the last complete backup of a cluster.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LastBackup {
+    /// Address of its store.
+    #[prost(string, tag = "1")]
+    pub store: ::prost::alloc::string::String,
+    /// Time at which it started.
+    #[prost(message, optional, tag = "2")]
+    pub start_time: ::core::option::Option<::prost_types::Timestamp>,
+}
+/// Generated client implementations.
+pub mod backup_service_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// BackupService manages backups, restores, branches of topics, and the store to
+    /// which the cluster moves old records.
+    ///
+    /// The servers read and write stores, with their own credentials. The address of
+    /// a store is s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER/PREFIX, or
+    /// the absolute path of a directory that all servers share.
+    ///
+    /// A call that returns a stream can take hours, so set no deadline. The server
+    /// sends the progress at least every two seconds, and the result in the last
+    /// message. The work stops if the call is cancelled, or if the server stops
+    /// (SHUTTING_DOWN). The same request to any server continues it.
+    ///
+    /// Any call may fail as those of ClusterService do. A call that uses a store may
+    /// also fail with STORE_UNAVAILABLE and STORE_REJECTED, and one that reads a
+    /// backup with BACKUP_NOT_FOUND and DATA_LOSS.
+    #[derive(Debug, Clone)]
+    pub struct BackupServiceClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl<T> BackupServiceClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> BackupServiceClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            BackupServiceClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// CreateBackup writes topics, records, consumer groups, users and the policy
+        /// to a store. It uploads only records that the store lacks, and reads them
+        /// back. The backup exists once the result is sent.
+        pub async fn create_backup(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CreateBackupRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::CreateBackupResponse>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/varve.v1.BackupService/CreateBackup",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("varve.v1.BackupService", "CreateBackup"));
+            self.inner.server_streaming(req, path, codec).await
+        }
+        /// ListBackups returns the backups in a store.
+        pub async fn list_backups(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListBackupsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListBackupsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/varve.v1.BackupService/ListBackups",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("varve.v1.BackupService", "ListBackups"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// VerifyBackup reads all files of a backup, and checks them. Missing and
+        /// damaged files are part of the result, not an error.
+        pub async fn verify_backup(
+            &mut self,
+            request: impl tonic::IntoRequest<super::VerifyBackupRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::VerifyBackupResponse>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/varve.v1.BackupService/VerifyBackup",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("varve.v1.BackupService", "VerifyBackup"));
+            self.inner.server_streaming(req, path, codec).await
+        }
+        /// PruneBackups deletes old backups, and the files that no other backup needs;
+        /// this cannot be undone. It keeps the newest backup of each cluster, and files
+        /// that are younger than a day. Errors: CHANGE_REFUSED while a backup writes to
+        /// the store, or a restored topic reads from it.
+        pub async fn prune_backups(
+            &mut self,
+            request: impl tonic::IntoRequest<super::PruneBackupsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::PruneBackupsResponse>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/varve.v1.BackupService/PruneBackups",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("varve.v1.BackupService", "PruneBackups"));
+            self.inner.server_streaming(req, path, codec).await
+        }
+        /// GetBackupPolicy returns the access control policy in a backup. A restore
+        /// does not install it, because it is a file of each server.
+        pub async fn get_backup_policy(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetBackupPolicyRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetBackupPolicyResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/varve.v1.BackupService/GetBackupPolicy",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("varve.v1.BackupService", "GetBackupPolicy"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// RestoreBackup creates topics, consumer groups and users from a backup. The
+        /// topics are usable once the result is sent. The servers then copy their
+        /// records from the backup in the background. Errors: TOPIC_EXISTS,
+        /// TOPIC_NOT_FOUND, INVALID_TOPIC_NAME, INVALID_REQUEST, QUOTA.
+        pub async fn restore_backup(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RestoreBackupRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::RestoreBackupResponse>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/varve.v1.BackupService/RestoreBackup",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("varve.v1.BackupService", "RestoreBackup"));
+            self.inner.server_streaming(req, path, codec).await
+        }
+        /// BranchTopic creates a topic that starts with the records of another one, and
+        /// shares their files. Errors: TOPIC_EXISTS, TOPIC_NOT_FOUND,
+        /// INVALID_TOPIC_NAME, INVALID_REQUEST, QUOTA.
+        pub async fn branch_topic(
+            &mut self,
+            request: impl tonic::IntoRequest<super::BranchTopicRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::BranchTopicResponse>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/varve.v1.BackupService/BranchTopic",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("varve.v1.BackupService", "BranchTopic"));
+            self.inner.server_streaming(req, path, codec).await
+        }
+        /// SetStore sets the store for the old records of topics with remote storage,
+        /// after each live server has tried it. Errors: CHANGE_REFUSED while topics use
+        /// the current store.
+        pub async fn set_store(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SetStoreRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SetStoreResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/varve.v1.BackupService/SetStore",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("varve.v1.BackupService", "SetStore"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// DescribeStore returns the store of the cluster with its state, and the last
+        /// backup.
+        pub async fn describe_store(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DescribeStoreRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeStoreResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/varve.v1.BackupService/DescribeStore",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("varve.v1.BackupService", "DescribeStore"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod backup_service_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with BackupServiceServer.
+    #[async_trait]
+    pub trait BackupService: std::marker::Send + std::marker::Sync + 'static {
+        /// CreateBackup writes topics, records, consumer groups, users and the policy
+        /// to a store. It uploads only records that the store lacks, and reads them
+        /// back. The backup exists once the result is sent.
+        async fn create_backup(
+            &self,
+            request: tonic::Request<super::CreateBackupRequest>,
+        ) -> std::result::Result<
+            tonic::Response<BoxStream<super::CreateBackupResponse>>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// ListBackups returns the backups in a store.
+        async fn list_backups(
+            &self,
+            request: tonic::Request<super::ListBackupsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListBackupsResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// VerifyBackup reads all files of a backup, and checks them. Missing and
+        /// damaged files are part of the result, not an error.
+        async fn verify_backup(
+            &self,
+            request: tonic::Request<super::VerifyBackupRequest>,
+        ) -> std::result::Result<
+            tonic::Response<BoxStream<super::VerifyBackupResponse>>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// PruneBackups deletes old backups, and the files that no other backup needs;
+        /// this cannot be undone. It keeps the newest backup of each cluster, and files
+        /// that are younger than a day. Errors: CHANGE_REFUSED while a backup writes to
+        /// the store, or a restored topic reads from it.
+        async fn prune_backups(
+            &self,
+            request: tonic::Request<super::PruneBackupsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<BoxStream<super::PruneBackupsResponse>>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// GetBackupPolicy returns the access control policy in a backup. A restore
+        /// does not install it, because it is a file of each server.
+        async fn get_backup_policy(
+            &self,
+            request: tonic::Request<super::GetBackupPolicyRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetBackupPolicyResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// RestoreBackup creates topics, consumer groups and users from a backup. The
+        /// topics are usable once the result is sent. The servers then copy their
+        /// records from the backup in the background. Errors: TOPIC_EXISTS,
+        /// TOPIC_NOT_FOUND, INVALID_TOPIC_NAME, INVALID_REQUEST, QUOTA.
+        async fn restore_backup(
+            &self,
+            request: tonic::Request<super::RestoreBackupRequest>,
+        ) -> std::result::Result<
+            tonic::Response<BoxStream<super::RestoreBackupResponse>>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// BranchTopic creates a topic that starts with the records of another one, and
+        /// shares their files. Errors: TOPIC_EXISTS, TOPIC_NOT_FOUND,
+        /// INVALID_TOPIC_NAME, INVALID_REQUEST, QUOTA.
+        async fn branch_topic(
+            &self,
+            request: tonic::Request<super::BranchTopicRequest>,
+        ) -> std::result::Result<
+            tonic::Response<BoxStream<super::BranchTopicResponse>>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// SetStore sets the store for the old records of topics with remote storage,
+        /// after each live server has tried it. Errors: CHANGE_REFUSED while topics use
+        /// the current store.
+        async fn set_store(
+            &self,
+            request: tonic::Request<super::SetStoreRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SetStoreResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// DescribeStore returns the store of the cluster with its state, and the last
+        /// backup.
+        async fn describe_store(
+            &self,
+            request: tonic::Request<super::DescribeStoreRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeStoreResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+    }
+    /// BackupService manages backups, restores, branches of topics, and the store to
+    /// which the cluster moves old records.
+    ///
+    /// The servers read and write stores, with their own credentials. The address of
+    /// a store is s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER/PREFIX, or
+    /// the absolute path of a directory that all servers share.
+    ///
+    /// A call that returns a stream can take hours, so set no deadline. The server
+    /// sends the progress at least every two seconds, and the result in the last
+    /// message. The work stops if the call is cancelled, or if the server stops
+    /// (SHUTTING_DOWN). The same request to any server continues it.
+    ///
+    /// Any call may fail as those of ClusterService do. A call that uses a store may
+    /// also fail with STORE_UNAVAILABLE and STORE_REJECTED, and one that reads a
+    /// backup with BACKUP_NOT_FOUND and DATA_LOSS.
+    #[derive(Debug)]
+    pub struct BackupServiceServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> BackupServiceServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for BackupServiceServer<T>
+    where
+        T: BackupService,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/varve.v1.BackupService/CreateBackup" => {
+                    #[allow(non_camel_case_types)]
+                    struct CreateBackupSvc<T: BackupService>(pub Arc<T>);
+                    impl<
+                        T: BackupService,
+                    > tonic::server::ServerStreamingService<super::CreateBackupRequest>
+                    for CreateBackupSvc<T> {
+                        type Response = super::CreateBackupResponse;
+                        type ResponseStream = BoxStream<super::CreateBackupResponse>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CreateBackupRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as BackupService>::create_backup(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CreateBackupSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.server_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/varve.v1.BackupService/ListBackups" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListBackupsSvc<T: BackupService>(pub Arc<T>);
+                    impl<
+                        T: BackupService,
+                    > tonic::server::UnaryService<super::ListBackupsRequest>
+                    for ListBackupsSvc<T> {
+                        type Response = super::ListBackupsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListBackupsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as BackupService>::list_backups(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListBackupsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/varve.v1.BackupService/VerifyBackup" => {
+                    #[allow(non_camel_case_types)]
+                    struct VerifyBackupSvc<T: BackupService>(pub Arc<T>);
+                    impl<
+                        T: BackupService,
+                    > tonic::server::ServerStreamingService<super::VerifyBackupRequest>
+                    for VerifyBackupSvc<T> {
+                        type Response = super::VerifyBackupResponse;
+                        type ResponseStream = BoxStream<super::VerifyBackupResponse>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::VerifyBackupRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as BackupService>::verify_backup(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = VerifyBackupSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.server_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/varve.v1.BackupService/PruneBackups" => {
+                    #[allow(non_camel_case_types)]
+                    struct PruneBackupsSvc<T: BackupService>(pub Arc<T>);
+                    impl<
+                        T: BackupService,
+                    > tonic::server::ServerStreamingService<super::PruneBackupsRequest>
+                    for PruneBackupsSvc<T> {
+                        type Response = super::PruneBackupsResponse;
+                        type ResponseStream = BoxStream<super::PruneBackupsResponse>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::PruneBackupsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as BackupService>::prune_backups(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = PruneBackupsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.server_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/varve.v1.BackupService/GetBackupPolicy" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetBackupPolicySvc<T: BackupService>(pub Arc<T>);
+                    impl<
+                        T: BackupService,
+                    > tonic::server::UnaryService<super::GetBackupPolicyRequest>
+                    for GetBackupPolicySvc<T> {
+                        type Response = super::GetBackupPolicyResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetBackupPolicyRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as BackupService>::get_backup_policy(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetBackupPolicySvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/varve.v1.BackupService/RestoreBackup" => {
+                    #[allow(non_camel_case_types)]
+                    struct RestoreBackupSvc<T: BackupService>(pub Arc<T>);
+                    impl<
+                        T: BackupService,
+                    > tonic::server::ServerStreamingService<super::RestoreBackupRequest>
+                    for RestoreBackupSvc<T> {
+                        type Response = super::RestoreBackupResponse;
+                        type ResponseStream = BoxStream<super::RestoreBackupResponse>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RestoreBackupRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as BackupService>::restore_backup(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RestoreBackupSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.server_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/varve.v1.BackupService/BranchTopic" => {
+                    #[allow(non_camel_case_types)]
+                    struct BranchTopicSvc<T: BackupService>(pub Arc<T>);
+                    impl<
+                        T: BackupService,
+                    > tonic::server::ServerStreamingService<super::BranchTopicRequest>
+                    for BranchTopicSvc<T> {
+                        type Response = super::BranchTopicResponse;
+                        type ResponseStream = BoxStream<super::BranchTopicResponse>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::BranchTopicRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as BackupService>::branch_topic(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = BranchTopicSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.server_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/varve.v1.BackupService/SetStore" => {
+                    #[allow(non_camel_case_types)]
+                    struct SetStoreSvc<T: BackupService>(pub Arc<T>);
+                    impl<
+                        T: BackupService,
+                    > tonic::server::UnaryService<super::SetStoreRequest>
+                    for SetStoreSvc<T> {
+                        type Response = super::SetStoreResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SetStoreRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as BackupService>::set_store(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SetStoreSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/varve.v1.BackupService/DescribeStore" => {
+                    #[allow(non_camel_case_types)]
+                    struct DescribeStoreSvc<T: BackupService>(pub Arc<T>);
+                    impl<
+                        T: BackupService,
+                    > tonic::server::UnaryService<super::DescribeStoreRequest>
+                    for DescribeStoreSvc<T> {
+                        type Response = super::DescribeStoreResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DescribeStoreRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as BackupService>::describe_store(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DescribeStoreSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for BackupServiceServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "varve.v1.BackupService";
+    impl<T> tonic::server::NamedService for BackupServiceServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
 }

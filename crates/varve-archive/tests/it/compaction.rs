@@ -6,8 +6,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use proptest::prelude::*;
 use varve_archive::{
-    Cleanable, CompactionLimits, CompactionPolicy, FILES_MAX, FileEntry, FileName, FileReader, FormatError,
-    Manifest, ManifestChange, Pass, PassIo, Step, StoredBatch,
+    ArchivedLog, Cleanable, CompactionLimits, CompactionPolicy, FILES_MAX, FileEntry, FileName, FileReader,
+    FormatError, Manifest, ManifestChange, Pass, PassIo, Place, Step, StoredBatch,
 };
 use varve_types::{
     BatchBuilder, Compression, HeaderRef, Index, Limits, Offset, PartitionId, Record, Term, Timestamp,
@@ -132,6 +132,17 @@ impl Partition {
     fn trim(&mut self, log_start: Offset) {
         self.log_start = self.log_start.max(log_start);
         self.manifest.trim(self.log_start);
+    }
+
+    /// Replaces the partition with one that has imported its archive, with these changes of each file.
+    fn import(&mut self, end: Offset, change: impl Fn(&FileEntry) -> FileEntry) {
+        let files = self.manifest.files().iter().map(change).collect();
+        let log =
+            ArchivedLog::new(self.log_start, self.manifest.end(), self.manifest.clean_end(), files).unwrap();
+        self.manifest = Manifest::default();
+        self.manifest.import(&log.cut(end, self.now));
+        self.log.retain(|stored| stored.batch.base_offset() < end);
+        self.records.truncate(end.get() as usize);
     }
 
     fn batches(&self, from: Offset, until: Offset) -> impl Iterator<Item = &StoredBatch> {
@@ -364,6 +375,50 @@ proptest! {
         partition.wait(RETENTION_MS);
         partition.settle();
     }
+
+    #[test]
+    fn records_outside_the_entry_of_a_file_neither_return_nor_replace_others(
+        before in prop::collection::vec(0..6u32, 1..20),
+        after in prop::collection::vec(0..6u32, 0..6),
+        borders in any::<[prop::sample::Index; 2]>(),
+        limits in limits(),
+        is_clean in any::<bool>(),
+    ) {
+        let mut partition = Partition::new();
+        partition.limits = CompactionLimits { copy_bytes: 0, ..limits };
+        if is_clean {
+            // Distinct keys, so that the cut uncovers no record that was removed.
+            (0..before.len() as u32).for_each(|key| partition.append([Put(key)]));
+            partition.settle();
+        } else {
+            before.iter().for_each(|key| partition.append([Put(*key)]));
+            partition.policy.dirty_ratio = f64::INFINITY;
+            while partition.run() {}
+        }
+        let end = borders[0].index(before.len()) + 1;
+        let start = Offset::new(borders[1].index(end) as u64);
+        partition.trim(start);
+        partition.import(Offset::new(end as u64), |file| FileEntry { start: file.start.max(start), ..*file });
+        after.iter().for_each(|key| partition.append([Put(*key)]));
+        partition.settle();
+    }
+}
+
+#[test]
+fn a_file_in_a_store_prevents_compaction_but_not_copies() {
+    let mut partition = clean_partition();
+    partition.import(partition.end(), |file| FileEntry { place: Place::Backup, ..*file });
+    partition.files.clear();
+    partition.policy.dirty_ratio = 0.0;
+    partition.append([Put(1)]);
+    assert!(!partition.run());
+    partition.limits.copy_bytes = 0;
+    let mut pass = partition.plan(partition.end()).unwrap();
+    let change = (0..10).find_map(|_| match pass.advance(&mut partition).unwrap() {
+        Step::Change(change) => Some((change.start, change.clean_end)),
+        Step::Worked { .. } | Step::Done => None,
+    });
+    assert_eq!(change, Some((Offset::new(100), Offset::new(0))));
 }
 
 /// A partition with 100 clean records, and Kafka's default ratio.

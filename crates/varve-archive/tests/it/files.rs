@@ -58,6 +58,15 @@ fn bounded(batches: &[&StoredBatch], max_bytes: usize) -> BoundedRead {
     BoundedRead::of(batches.iter().take(count).map(|stored| (*stored).clone()).collect(), max_bytes)
 }
 
+/// An entry for a part of the file. It begins anywhere, and ends before or after a batch.
+fn part_of(entry: FileEntry, frames: &[Frame], [start, end]: [prop::sample::Index; 2]) -> FileEntry {
+    let start = entry.start + start.index((entry.end.get() - entry.start.get()) as usize) as u64;
+    let borders =
+        frames.iter().flat_map(|(stored, _)| [stored.batch.base_offset(), stored.batch.last_offset().next()]);
+    let ends: Vec<_> = borders.filter(|border| *border > start).collect();
+    FileEntry { start, end: *end.get(&ends), ..entry }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
 
@@ -83,10 +92,15 @@ proptest! {
     #[test]
     fn reads_and_searches_match_a_model(
         frames in arbitrary_frames(),
+        part in option::of(any::<[prop::sample::Index; 2]>()),
         queries in vec((any::<prop::sample::Index>(), 0i64..52, prop_oneof![0usize..300, 0usize..150_000]), 8),
     ) {
         let (bytes, entry) = write(&frames);
+        let entry = part.map_or(entry, |borders| part_of(entry, &frames, borders));
+        let mut frames = frames;
+        frames.retain(|(stored, _)| (entry.start..entry.end).contains(&stored.batch.last_offset()));
         let reader = open(bytes, &entry).unwrap();
+        prop_assert_eq!(&read_all(&reader).unwrap(), &frames);
         for (from, time, max_bytes) in queries {
             let from = Offset::new(from.index(entry.end.get() as usize + 2) as u64);
             let time = Timestamp::new(time);
@@ -95,12 +109,16 @@ proptest! {
             prop_assert_eq!(reader.read(from, Offset::MAX, max_bytes).unwrap(), bounded(&batches, max_bytes));
 
             let appended = batches.iter().find(|stored| stored.append_time >= time);
-            let appended = appended.map(|stored| stored.batch.base_offset().max(from));
+            let appended = appended.map(|stored| stored.batch.base_offset().max(from).max(entry.start));
             prop_assert_eq!(reader.offset_at_time(time, from).unwrap(), appended);
+
+            let earlier = frames.iter().take_while(|(stored, _)| stored.append_time <= time);
+            let end = earlier.last().map(|(stored, _)| stored.batch.last_offset().next());
+            prop_assert_eq!(reader.end_at(time).unwrap(), end);
 
             let mut created = Vec::new();
             for stored in batches {
-                for record in records(stored).filter(|record| record.offset >= from) {
+                for record in records(stored).filter(|record| record.offset >= from.max(entry.start)) {
                     let term = stored.term;
                     created.push(TimestampedOffset { offset: record.offset, create_time: record.timestamp, term });
                 }
@@ -235,8 +253,7 @@ fn a_truncated_file_does_not_open() {
 fn another_file_does_not_open() {
     let (bytes, entry) = write(&sample::frames());
     for other in [
-        FileEntry { version: entry.version + 1, ..entry },
-        FileEntry { start: entry.start.next(), ..entry },
+        FileEntry { start: entry.start.prev().unwrap(), ..entry },
         FileEntry { end: entry.end.next(), ..entry },
         FileEntry { size_bytes: u64::MAX, ..entry },
     ] {
@@ -249,7 +266,7 @@ fn a_newer_format_is_not_reported_as_damage() {
     let (bytes, entry) = write(&sample::frames());
     let mut bytes = bytes.to_vec();
     bytes[8] = 2;
-    let checksum = crc32c::crc32c(&[&bytes[..12], &bytes[16..40]].concat());
+    let checksum = crc32c::crc32c(&[&bytes[..12], &bytes[16..32]].concat());
     bytes[12..16].copy_from_slice(&checksum.to_le_bytes());
     assert!(matches!(open(bytes, &entry), Err(FormatError::Newer { version: 2 })));
 }

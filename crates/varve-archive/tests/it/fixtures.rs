@@ -1,4 +1,4 @@
-//! An archive file, a manifest and a change of format version 1, which all later versions must open.
+//! An archive file, a manifest, a change and an archived log of format version 1, which all later versions must open.
 //!
 //! The files under `tests/fixtures/v1` were written once and must not change. A change that cannot read them, or that
 //! writes other bytes for the same content, requires a new format version. `VARVE_WRITE_FIXTURES=1` writes the files
@@ -8,7 +8,7 @@ use std::fs;
 use std::path::Path;
 
 use bytes::Bytes;
-use varve_archive::{Manifest, ManifestChange};
+use varve_archive::{ArchivedLog, FileEntry, Manifest, ManifestChange, Place};
 use varve_types::{Index, Offset};
 
 use crate::sample;
@@ -45,6 +45,11 @@ fn files_of_version_1_open_and_are_still_written_the_same() {
     let mut encoded = Vec::new();
     manifest.encode(&mut encoded);
     assert_eq!(Manifest::decode(&mut fixture("manifest", &encoded)), Some(manifest));
+
+    let first = FileEntry { end: Offset::new(20), place: Place::Remote { upload: 6 }, ..entry };
+    let second = FileEntry { start: first.end, place: Place::Backup, ..entry };
+    let log = ArchivedLog::new(Offset::new(11), entry.end, first.end, vec![first, second]).unwrap();
+    assert_eq!(ArchivedLog::decode(fixture("log", &log.encode())), Some(log));
 
     let reader = sample::open(fixture("file", &file), &entry).unwrap();
     assert_eq!(sample::read_all(&reader).unwrap(), sample::frames());

@@ -3,7 +3,9 @@
 use bytes::Bytes;
 use proptest::collection::vec;
 use proptest::prelude::*;
-use varve_archive::{FILES_MAX, FileEntry, FileName, Manifest, ManifestChange};
+use varve_archive::{
+    ArchivedLog, FILES_MAX, FileEntry, FileName, Manifest, ManifestChange, Place, upload_of_key,
+};
 use varve_types::{Index, Offset, Timestamp};
 
 /// Replaces a range with one file.
@@ -13,6 +15,7 @@ fn change(version: u64, start: u64, end: u64) -> ManifestChange {
     let file = FileEntry {
         name: FileName([version as u8; 32]),
         size_bytes: 100,
+        place: [Place::Local, Place::Remote { upload: version }, Place::Backup][version as usize % 3],
         start,
         end,
         version,
@@ -133,4 +136,58 @@ fn truncated_and_inconsistent_encodings_are_rejected() {
         assert_eq!(ManifestChange::decode(change.slice(..len)), None, "{len} bytes");
     }
     assert_eq!(ManifestChange::decode([&change[..], &[0]].concat().into()), None);
+}
+
+fn file(version: u64, start: u64, end: u64) -> FileEntry {
+    change(version, start, end).file.unwrap()
+}
+
+fn archived(log_start: u64, end: u64, files: &[FileEntry]) -> Option<ArchivedLog> {
+    ArchivedLog::new(Offset::new(log_start), Offset::new(end), Offset::MAX, files.to_vec())
+}
+
+#[test]
+fn keys_of_backups_and_of_uploads_are_told_apart() {
+    let backup = FileEntry { place: Place::Backup, ..file(0xab, 0, 1) };
+    let remote = FileEntry { place: Place::Remote { upload: 0x1f }, ..backup };
+    let name = "ab".repeat(32);
+    assert_eq!(backup.object_key(), format!("files/{name}"));
+    assert_eq!(remote.object_key(), format!("files/000000000000001f-{name}"));
+    let parse = |key: &str| (FileName::of_key(key), upload_of_key(key));
+    assert_eq!(parse(&backup.object_key()), (Some(backup.name), None));
+    assert_eq!(parse(&remote.object_key()), (None, Some(0x1f)));
+    for key in [backup.object_key(), remote.object_key()] {
+        for other in [key.replace("ab", "AB"), key.replace("ab", "é"), format!("{key}0"), format!("a/{key}")]
+        {
+            assert_eq!(parse(&other), (None, None), "{other}");
+        }
+    }
+}
+
+#[test]
+fn an_archived_log_has_ordered_files_within_its_offsets() {
+    let files = [file(0, 0, 10), file(1, 10, 20), file(2, 25, 30)];
+    assert_eq!(archived(0, 29, &files), None);
+    assert_eq!(archived(31, 30, &files), None);
+    assert_eq!(archived(0, 30, &[files[1], files[0]]), None);
+    let log = archived(12, 30, &files).unwrap();
+    assert_eq!(log.files(), [files[1], files[2]].map(|file| FileEntry { version: 0, ..file }));
+    assert_eq!(log.clean_end(), Offset::new(30));
+
+    let bytes = log.encode();
+    assert!((0..bytes.len()).all(|len| ArchivedLog::decode(bytes.slice(..len)).is_none()));
+    assert_eq!(ArchivedLog::decode([&bytes[..], b"x"].concat().into()), None);
+    assert_eq!(ArchivedLog::decode(bytes), Some(log));
+}
+
+#[test]
+fn a_cut_clips_the_last_file() {
+    let first = file(0, 10, 20);
+    let log = archived(12, 30, &[first, file(0, 20, 30)]).unwrap();
+    let cut = |end, time| Some(log.cut(Offset::new(end), Timestamp::new(time)));
+    let clipped = FileEntry { end: Offset::new(15), last_append_time: Timestamp::new(2), ..first };
+    assert_eq!(cut(15, 2), archived(12, 15, &[clipped]));
+    assert_eq!(cut(20, 9), archived(12, 20, &[first]));
+    assert_eq!(cut(0, 0), archived(12, 12, &[]));
+    assert_eq!(cut(99, 9).as_ref(), Some(&log));
 }

@@ -280,7 +280,7 @@ mod tests {
     use tokio::time::pause;
     use varve_controller::{
         ADDRESS_BYTES_MAX, CleanupPolicy, DirtyRatio, FeatureLevel, NODE_NAME_BYTES_MAX, NODES_MAX,
-        NodeState, PARTITIONS_MAX, RACK_BYTES_MAX, REMOVED_NAMES_MAX, REPLICATION_FACTOR_MAX,
+        NodeState, Origin, PARTITIONS_MAX, RACK_BYTES_MAX, REMOVED_NAMES_MAX, REPLICATION_FACTOR_MAX,
         SECRET_BYTES_MAX, Secret, SettingsChange, TopicSettings, USER_NAME_BYTES_MAX, USERS_MAX, User,
     };
     use varve_replica::COMMAND_STATE_BYTES_MAX;
@@ -319,9 +319,29 @@ mod tests {
             delete_retention_ms: most,
             segment_ms: most,
             min_cleanable_dirty_ratio: DirtyRatio::new(1.0),
+            remote_storage: Some(false),
+            local_retention_ms: most,
+            local_retention_bytes: most,
             without_effect: BTreeMap::new(),
         };
-        for number in 0..PARTITIONS_MAX {
+        let begin = |number| Command::BeginTopic {
+            topic: long(number, 249),
+            origin: Origin::Backup {
+                store: "x".repeat(50_000),
+                backup: long(number, 20),
+                topic: long(number, 249),
+                at: Some(Timestamp::new(i64::MIN)),
+            },
+            partitions: 1,
+            replication_factor: factor,
+            created_ms: Timestamp::new(i64::MAX),
+            settings: settings.clone(),
+            alive: Vec::new(),
+        };
+        let restored =
+            (1..PARTITIONS_MAX).take_while(|number| metadata.apply(&begin(*number)).is_ok()).count();
+        assert!(restored > 10, "{restored}");
+        for number in [0].into_iter().chain(restored + 1..PARTITIONS_MAX) {
             let create = Command::CreateTopic {
                 topic: long(number, 249),
                 partitions: 1,

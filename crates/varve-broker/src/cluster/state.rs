@@ -42,9 +42,9 @@ impl StateMachine for MetadataState {
     fn apply(&mut self, mut command: Command, append_time: Timestamp) -> Self::Response {
         // Commands get their time here, because the clock of the node that has created them may be wrong.
         match &mut command {
-            Command::CreateTopic { created_ms, .. } | Command::CreateGroupsTopic { created_ms, .. } => {
-                *created_ms = append_time;
-            }
+            Command::CreateTopic { created_ms, .. }
+            | Command::CreateGroupsTopic { created_ms, .. }
+            | Command::BeginTopic { created_ms, .. } => *created_ms = append_time,
             Command::MaintainNode { started_ms, .. } => *started_ms = append_time,
             Command::SetUser { user, .. } => user.password_set_ms = append_time,
             Command::SetVerifiers { password_set_ms, .. } => *password_set_ms = append_time,

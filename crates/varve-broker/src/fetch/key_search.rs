@@ -12,7 +12,7 @@ use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
-use varve_replica::{Consistency, KeyRead, Newest, Partition, Searched, Start};
+use varve_replica::{Consistency, KeyRead, Newest, Partition, Progress, ReadError, Searched, Start};
 use varve_storage::{BoundedRead, StoredBatch};
 use varve_types::{ApiError, Offset, Reason, Timestamp};
 
@@ -240,9 +240,12 @@ impl Reader {
 
     /// Does one step of the search. Continues with another replica if this one cannot be read.
     async fn search_step(&mut self, query: &KeyQuery) -> Result<(BoundedRead, KeyPosition), ApiError> {
-        let Self { broker, ctx, target, .. } = &*self;
+        let Self { ref broker, ref ctx, ref target, .. } = *self;
         let step = match &self.source {
-            Source::Local { replica, .. } => read_key(&broker.cpu_pool, ctx, target, replica, query).await,
+            Source::Local { replica, .. } => {
+                let step = read_key(&broker.cpu_pool, ctx, replica, query).await;
+                step.map_err(|error| self.store_wait.read_error(target, replica, error))
+            }
             Source::Remote(remote) => remote.read_key(query).await,
         };
         let Err(error) = step else { return step };
@@ -258,27 +261,29 @@ impl Reader {
     }
 }
 
-/// Does one step of a search for the records of a key, on this node's replica.
+/// Does one step of a search for the records of a key, on this node's replica. Does not wait for a store, because the
+/// caller has reserved memory for the records.
 pub(crate) async fn read_key(
     cpu_pool: &CpuPool,
     ctx: &RequestContext,
-    target: &TopicPartition,
     replica: &Partition,
     query: &KeyQuery,
-) -> Result<(BoundedRead, KeyPosition), ApiError> {
-    let high_watermark = replica.progress().high_watermark;
-    // The search returns no records of other keys, from whose append times a reader could see that it has ended.
-    let mut time_end = None;
-    if let Some(time) = query.until_time {
-        let end = replica.resolve(Start::Time(time), true).await.map_err(|error| target.read_error(error))?;
-        time_end = Some(end).filter(|end| *end < high_watermark);
-    }
-    let until = [query.until, time_end].into_iter().flatten().fold(high_watermark, Offset::min);
-    let KeyQuery { key, from, bytes_max, .. } = query.clone();
+) -> Result<(BoundedRead, KeyPosition), ReadError> {
+    let KeyQuery { key, from, until, until_time, bytes_max } = query.clone();
     let replica = replica.clone();
-    let read = cpu_pool.search(ctx, move || replica.read_key(&key, from..until, bytes_max));
-    let KeyRead { read, next } = read.await.map_err(|error| target.read_error(error))?;
-    Ok((read, KeyPosition { next, time_end }))
+    let step = move || {
+        let Progress { log_start_offset, high_watermark, .. } = replica.progress();
+        // The search returns no records of other keys, from whose append times a reader could see that it has ended.
+        let mut time_end = None;
+        if let Some(time) = until_time {
+            let end = replica.offset_at_time(time)?.map(|end| end.max(log_start_offset));
+            time_end = end.filter(|end| *end < high_watermark);
+        }
+        let until = [until, time_end].into_iter().flatten().fold(high_watermark, Offset::min);
+        let KeyRead { read, next } = replica.read_key(&key, from..until, bytes_max)?;
+        Ok((read, KeyPosition { next, time_end }))
+    };
+    cpu_pool.search(ctx, step).await
 }
 
 /// Does one step of a search for the newest record of a key, on this node's replica.
@@ -295,7 +300,11 @@ pub(crate) async fn find_newest(
     let consistency = if min_offset.is_some() { Consistency::Committed } else { consistency };
     let start = ReadStart { at: Start::Tail, out_of_range: OutOfRange::Clamp, consistency, min_offset };
     begin_read(target, replica, &start).await?;
-    let replica = replica.clone();
-    let newest = cpu_pool.search(ctx, move || replica.find_newest(&key, searched));
-    newest.await.map_err(|error| target.read_error(error))
+    let step = || {
+        let replica = replica.clone();
+        let key = key.clone();
+        let searched = searched.clone();
+        cpu_pool.search(ctx, move || replica.find_newest(&key, searched))
+    };
+    replica.load_and_repeat(step).await.map_err(|error| target.read_error(error))
 }

@@ -103,13 +103,18 @@ pub async fn find_by_create_time(
     // A new leader learns that the last records are committed only when its own first entry is. Without them, the
     // search may find nothing, and Kafka's consumers then begin at the end of the log.
     barrier(target, replica, Consistency::Linearizable).await?;
-    let replica = replica.clone();
-    let search = move || match time {
-        Some(time) => replica.offset_at_create_time(time),
-        None => replica.max_create_time(),
+    let search = || {
+        let replica = replica.clone();
+        // The search reads and decompresses batches of any size.
+        cpu_pool.run(ctx, Effort::Unknown, move || match time {
+            Some(time) => replica.offset_at_create_time(time),
+            None => replica.max_create_time(),
+        })
     };
-    // The search reads and decompresses batches of any size.
-    cpu_pool.run(ctx, Effort::Unknown, search).await.map_err(|error| target.read_error(error))
+    let found = replica.load_and_repeat(search).await.map_err(|error| target.read_error(error))?;
+    // Restored and branched records have the terms of another partition. Kafka's clients would wait for such a leader.
+    let term = replica.progress().term;
+    Ok(found.map(|found| TimestampedOffset { term: found.term.min(term), ..found }))
 }
 
 /// Describes the end of this node's replica.
@@ -130,8 +135,12 @@ pub(crate) async fn tail(
 }
 
 /// When the record at an offset was appended; `None` if it cannot be read. For a missing offset, this is the time of the
-/// batch that had the record, or of the next batch if nothing is left of that one.
+/// batch that had the record, or of the next batch if nothing is left of that one. For a record in a store, it is an
+/// estimate, so that reports do not depend on the store.
 pub(crate) async fn append_time(replica: &Partition, offset: Offset) -> Option<Timestamp> {
+    if let Some(estimate) = replica.estimate_append_time(offset) {
+        return Some(estimate);
+    }
     // Every batch is too large, so that only its header is read.
     match replica.read_within(offset, None, 0).await.ok()? {
         BoundedRead::TooLarge { append_time, .. } => Some(append_time),

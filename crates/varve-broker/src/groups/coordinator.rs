@@ -205,6 +205,26 @@ impl Broker {
         Ok(refused)
     }
 
+    /// Stores offsets from a backup for the partitions that have none. The caller must have authorized the request.
+    ///
+    /// # Errors
+    /// `QUOTA`; `NO_LEADER`.
+    pub(crate) async fn restore_offsets(
+        &self,
+        ctx: &RequestContext,
+        group: &str,
+        offsets: &[NewOffset],
+    ) -> Result<(), ApiError> {
+        /// So many fit into one command, even with the longest metadata.
+        const OFFSETS_PER_COMMAND: usize = 128;
+        let group = group_name(group)?;
+        for offsets in offsets.chunks(OFFSETS_PER_COMMAND) {
+            let request = GroupRequest::RestoreOffsets { offsets: offsets.to_vec() };
+            self.ask_coordinator(ctx, &group, request).await?;
+        }
+        Ok(())
+    }
+
     /// Deletes offsets of topics that no member reads.
     ///
     /// # Errors
@@ -250,6 +270,10 @@ impl Broker {
         for topic in topics {
             // Without an error, a consumer would take the partitions for new ones, and read them from the start.
             ctx.authorize(Action::Describe, topic.as_str()).await?;
+            // The same holds for a topic whose offsets are not restored yet.
+            if self.topics.known(topic.as_str()).is_some_and(|topic| topic.definition.is_incomplete) {
+                self.topics.get(topic.as_str()).await?;
+            }
         }
         let wanted = match partitions {
             [] => None,

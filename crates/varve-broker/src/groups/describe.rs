@@ -6,8 +6,8 @@ use std::sync::Arc;
 use futures::future::join_all;
 use varve_authz::{Action, Object};
 use varve_groups::{
-    Assignor, CONSUMER_PROTOCOL_TYPE, Generation, GenerationMember, Group, Member, assigned_partitions,
-    subscribed_topics,
+    Assignor, CONSUMER_PROTOCOL_TYPE, CommittedOffset, Generation, GenerationMember, Group, Member,
+    assigned_partitions, subscribed_topics,
 };
 use varve_types::{ApiError, Offset, PartitionId, Timestamp};
 
@@ -206,6 +206,33 @@ impl Broker {
             groups.extend(of_shard);
         }
         Ok(visible_groups(ctx, groups).await)
+    }
+
+    /// The committed offsets of all groups, for a backup. The caller authorizes this, and has passed a barrier of the
+    /// metadata.
+    ///
+    /// # Errors
+    /// As [`Broker::list_groups`].
+    pub(crate) async fn all_committed_offsets(
+        &self,
+        ctx: &RequestContext,
+    ) -> Result<Vec<(Arc<str>, PartitionId, CommittedOffset)>, ApiError> {
+        let Some(topic) = self.topics.known(GROUPS_TOPIC) else { return Ok(Vec::new()) };
+        let ctx = RequestContext { may_forward: true, ..ctx.clone() };
+        let no_group: Arc<str> = Arc::from("");
+        let mut all = Vec::new();
+        for shard in topic.partitions() {
+            let mut after = None;
+            loop {
+                let request = GroupRequest::AllOffsets { after };
+                let answer = self.ask_shard(&ctx, shard.clone(), &no_group, request).await?;
+                let GroupAnswer::AllOffsets(offsets) = answer else { return Err(unexpected_answer()) };
+                let Some((group, partition, _)) = offsets.last() else { break };
+                after = Some((Arc::clone(group), *partition));
+                all.extend(offsets);
+            }
+        }
+        Ok(all)
     }
 
     /// The groups that this node coordinates and the caller may see. Kafka's clients ask every node. Fails if this node

@@ -20,6 +20,8 @@ pub(crate) enum GroupRequest {
     Leave { member: Arc<str>, options: LeaveOptions },
     /// Store offsets. The answer is [`GroupAnswer::Done`].
     Commit { member: Option<CommittingMember>, offsets: Vec<NewOffset>, subject: Option<Arc<str>> },
+    /// Store offsets for the partitions that have none. The answer is [`GroupAnswer::Done`].
+    RestoreOffsets { offsets: Vec<NewOffset> },
     /// Delete the offsets of partitions, which are listed by topic. The answer is [`GroupAnswer::Done`].
     DeleteOffsets { topics: BTreeMap<Arc<str>, Vec<PartitionId>> },
     /// Delete the group. The answer is [`GroupAnswer::Done`].
@@ -30,6 +32,9 @@ pub(crate) enum GroupRequest {
     Describe,
     /// List the groups of the shard. The answer is [`GroupAnswer::Groups`].
     List,
+    /// Read the next offsets of all groups of the shard, in the order of groups and partitions. The answer is
+    /// [`GroupAnswer::AllOffsets`].
+    AllOffsets { after: Option<(Arc<str>, PartitionId)> },
 }
 
 /// How a member leaves its group.
@@ -56,6 +61,8 @@ pub(crate) enum GroupAnswer {
     /// The group, with its state in the classic protocol. `None` if it does not exist.
     Group(Option<(Group, ClassicState)>),
     Groups(Vec<GroupSummary>),
+    /// Offsets with their groups. Empty if there are no more.
+    AllOffsets(Vec<(Arc<str>, PartitionId, CommittedOffset)>),
 }
 
 /// The state that a member receives.

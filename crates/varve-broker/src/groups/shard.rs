@@ -16,8 +16,8 @@ use tokio::time::{Instant, sleep, sleep_until};
 use varve_controller::Metadata;
 use varve_env::{Env, spawn_task};
 use varve_groups::{
-    ClassicState, Command, ConsumerGroupError, GenerationChange, Group, Groups, Heartbeat, Member, Members,
-    Response, TopicPartitions,
+    ClassicState, Command, CommittedOffset, ConsumerGroupError, GenerationChange, Group, Groups, Heartbeat,
+    Member, Members, Response, TopicPartitions,
 };
 use varve_replica::Peers;
 use varve_types::{ApiError, PartitionId, Reason, Term, Timestamp};
@@ -386,6 +386,10 @@ impl Shard {
                 let group = stored.or_else(|| (state != ClassicState::Empty).then(Group::default));
                 Ok(GroupAnswer::Group(group.map(|group| (group, state))))
             }
+            GroupRequest::AllOffsets { after } => {
+                self.log.barrier().await?;
+                Ok(GroupAnswer::AllOffsets(offsets_after(&self.log.state(), after.as_ref())))
+            }
             GroupRequest::List => Ok(GroupAnswer::Groups(self.summaries())),
             GroupRequest::Leave { member, options } => {
                 // This continues if the member's connection breaks, because others have to get its partitions.
@@ -408,6 +412,11 @@ impl Shard {
                 let refused = self.change(term, group, command).await?.refused.into_iter();
                 let refused = refused.map(|(id, error)| (id, consumer_group_error(group, error))).collect();
                 Ok(GroupAnswer::Done { refused })
+            }
+            GroupRequest::RestoreOffsets { offsets } => {
+                let command = Command::RestoreOffsets { group: Arc::clone(group), offsets, now: self.now() };
+                self.change(term, group, command).await?;
+                Ok(GroupAnswer::Done { refused: Vec::new() })
             }
             GroupRequest::DeleteOffsets { topics } => {
                 let command = Command::DeleteOffsets { group: Arc::clone(group), topics };
@@ -656,7 +665,7 @@ type Assignment = Vec<(Arc<str>, Vec<PartitionId>)>;
 fn compute_assignment(members: &Members, metadata: &Metadata) -> Option<(u64, Assignment)> {
     let mut topics: TopicPartitions<'_> = BTreeMap::new();
     for topic in members.iter().flat_map(|(_, member)| &member.subscription.topics) {
-        if let Some(found) = metadata.topic(topic).filter(|topic| !topic.is_internal()) {
+        if let Some(found) = metadata.topic(topic).filter(|topic| topic.serves_clients()) {
             topics.insert(topic, &found.partitions);
         }
     }
@@ -664,4 +673,30 @@ fn compute_assignment(members: &Members, metadata: &Metadata) -> Option<(u64, As
         return None;
     }
     Some((members.revision(), members.assignor().assign(&members.subscribers(), &topics)))
+}
+
+/// The offsets that follow a group and a partition, as many as fit into one answer.
+fn offsets_after(
+    groups: &Groups,
+    after: Option<&(Arc<str>, PartitionId)>,
+) -> Vec<(Arc<str>, PartitionId, CommittedOffset)> {
+    /// JSON can take six times as much.
+    const ANSWER_BYTES: usize = 2 * 1024 * 1024;
+    const OFFSET_BYTES: usize = 32;
+    let remaining: BTreeMap<&Arc<str>, &Group> =
+        groups.iter().filter(|(name, _)| after.is_none_or(|(last, _)| *name >= last)).collect();
+    let mut offsets = Vec::new();
+    let mut bytes = 0;
+    for (name, group) in remaining {
+        for (id, offset) in group.offsets() {
+            if bytes >= ANSWER_BYTES {
+                return offsets;
+            }
+            if after.is_none_or(|(last, last_id)| (name, id) > (last, last_id)) {
+                bytes += OFFSET_BYTES + name.len() + offset.metadata.as_deref().map_or(0, str::len);
+                offsets.push((Arc::clone(name), *id, offset.clone()));
+            }
+        }
+    }
+    offsets
 }

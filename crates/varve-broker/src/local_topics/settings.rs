@@ -1,8 +1,11 @@
 //! Topic settings, with the node's defaults filled in.
 
 use varve_controller::{CleanupPolicy, DirtyRatio, TopicSettings};
-use varve_replica::{CompactionPolicy, PartitionSettings};
+use varve_replica::{CompactionPolicy, PartitionSettings, PlacePolicy};
 use varve_storage::{PartitionConfig, Retention};
+
+/// For how long a topic with remote storage keeps its records on the disks if it has no limit of its own: one day.
+const LOCAL_RETENTION_MS: u64 = 24 * 3_600_000;
 
 /// The node's defaults for topics.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,6 +41,12 @@ pub struct EffectiveSettings {
     pub segment_bytes: u64,
     /// Largest record, in bytes of key, value and headers.
     pub record_bytes_max: usize,
+    /// Whether old records move to the cluster's store.
+    pub remote_storage: bool,
+    /// Milliseconds after which records move there; 0 for no limit.
+    pub local_retention_ms: u64,
+    /// Bytes of each partition beyond which its oldest records move there; 0 for no limit.
+    pub local_retention_bytes: u64,
 }
 
 impl TopicDefaults {
@@ -69,6 +78,8 @@ impl TopicDefaults {
             dirty_ratio: settings.min_cleanable_dirty_ratio.map_or(default.dirty_ratio, DirtyRatio::get),
             delete_retention_ms: settings.delete_retention_ms.unwrap_or(default.delete_retention_ms),
         };
+        let local_retention_bytes = settings.local_retention_bytes.unwrap_or(0);
+        let default_local_ms = if local_retention_bytes == 0 { LOCAL_RETENTION_MS } else { 0 };
         EffectiveSettings {
             cleanup_policy,
             compaction,
@@ -76,6 +87,9 @@ impl TopicDefaults {
             retention_ms,
             segment_bytes,
             record_bytes_max,
+            remote_storage: settings.has_remote_storage(),
+            local_retention_ms: settings.local_retention_ms.unwrap_or(default_local_ms),
+            local_retention_bytes,
         }
     }
 }
@@ -87,6 +101,21 @@ impl EffectiveSettings {
         self.cleanup_policy.compacts()
     }
 
+    /// Where the archive files of the topic belong.
+    pub(crate) fn place_policy(&self) -> PlacePolicy {
+        if self.compacts() {
+            PlacePolicy::Local
+        } else if self.remote_storage {
+            PlacePolicy::Remote {
+                local_ms: limit(self.local_retention_ms),
+                local_bytes: limit(self.local_retention_bytes),
+                segment_ms: self.compaction.segment_ms,
+            }
+        } else {
+            PlacePolicy::Keep
+        }
+    }
+
     /// The settings of the topic's partitions.
     pub(crate) fn partition(&self) -> PartitionSettings {
         let log = PartitionConfig { segment_bytes: self.segment_bytes, ..PartitionConfig::default() };
@@ -94,10 +123,14 @@ impl EffectiveSettings {
     }
 
     fn retention(&self) -> Retention {
-        let limit = |value: u64| Some(value).filter(|value| *value > 0);
         let age_ms = limit(self.retention_ms).map(|ms| i64::try_from(ms).unwrap_or(i64::MAX));
         Retention { bytes: limit(self.retention_bytes), age_ms }
     }
+}
+
+/// The value of a setting for which 0 means no limit.
+fn limit(value: u64) -> Option<u64> {
+    Some(value).filter(|value| *value > 0)
 }
 
 #[cfg(test)]
@@ -127,5 +160,22 @@ mod tests {
         settings.record_bytes_max = Some(9);
         assert_eq!(defaults.apply(&settings).partition().log.segment_bytes, 65536);
         assert_eq!(defaults.apply(&settings).record_bytes_max, 9);
+
+        let local_limits = |local_retention_ms, local_retention_bytes| {
+            let remote_storage = Some(true);
+            let settings = TopicSettings {
+                remote_storage,
+                local_retention_ms,
+                local_retention_bytes,
+                ..Default::default()
+            };
+            match defaults.apply(&settings).place_policy() {
+                PlacePolicy::Remote { local_ms, local_bytes, .. } => (local_ms, local_bytes),
+                other => panic!("{other:?}"),
+            }
+        };
+        assert_eq!(local_limits(None, None), (Some(LOCAL_RETENTION_MS), None));
+        assert_eq!(local_limits(None, Some(7)), (None, Some(7)));
+        assert_eq!(local_limits(Some(0), None), (None, None));
     }
 }

@@ -64,8 +64,9 @@ pub(crate) async fn compact_partitions(
 /// The partitions of compacted topics that the node `this` leads, those with the most uncompacted bytes first.
 fn led_by_dirty_bytes(this: NodeId, topics: &LocalTopics) -> Vec<PartitionId> {
     let mut led = Vec::new();
-    for target in topics.all().values().filter(|topic| topic.settings.compacts()).flat_map(Topic::partitions)
-    {
+    let all = topics.all();
+    let compacted = all.values().filter(|topic| topic.settings.compacts() && !topic.definition.is_incomplete);
+    for target in compacted.flat_map(Topic::partitions) {
         if let Replica::Open(replica) = target.replica()
             && replica.progress().leader == Some(this)
         {

@@ -28,6 +28,7 @@ use crate::local_topics::{
     has_other_voters,
 };
 use crate::metrics::Traffic;
+use crate::stores::FileStoreUrls;
 
 /// Replicas that are stopped and removed at the same time.
 const REMOVING_MAX: usize = 4;
@@ -164,7 +165,7 @@ impl Reconciler {
                 }
                 // The settings may have changed while it was opened.
                 if let (Replica::Open(partition), Some(wanted)) = (&replica, self.wanted.get(&id)) {
-                    wanted.alter(partition);
+                    wanted.alter(partition, &self.store.stores);
                 }
                 self.shard_logs.extend(shard_log.map(|log| (id, log)));
                 self.replicas.insert(id, replica);
@@ -236,10 +237,13 @@ impl Reconciler {
             }
         }
         let this = self.store.view.this();
+        let remote: Option<Arc<str>> = metadata.store().map(Arc::from);
         let mut wanted = BTreeMap::new();
         for (name, topic) in metadata.topics() {
             let Ok(name) = TopicName::new(name) else { continue };
             let settings = self.defaults.apply(&topic.settings);
+            let store_urls =
+                FileStoreUrls { remote: remote.clone(), backup: topic.backup_store().map(Arc::from) };
             for id in &topic.partitions {
                 let Some(placement) = metadata.placement(*id).filter(|placement| placement.hosts(this))
                 else {
@@ -251,6 +255,7 @@ impl Reconciler {
                     topic: name.clone(),
                     kind: topic.kind,
                     settings,
+                    store_urls: store_urls.clone(),
                     initial_voters: if is_initial_voter { placement.initial.clone() } else { Vec::new() },
                     min_leader_term: placement.term,
                     sole_voter,
@@ -262,9 +267,9 @@ impl Reconciler {
                 };
                 if let (Some(Replica::Open(partition)), Some(before)) =
                     (self.replicas.get(id), self.wanted.get(id))
-                    && before.settings != settings
+                    && (before.settings != settings || before.store_urls != store_urls)
                 {
-                    replica.alter(partition);
+                    replica.alter(partition, &self.store.stores);
                 }
                 wanted.insert(*id, replica);
             }

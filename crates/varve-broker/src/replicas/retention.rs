@@ -61,6 +61,9 @@ pub(crate) async fn apply_retention(topics: LocalTopics, peers: Peers, every: Du
     loop {
         rounds.tick().await;
         for (target, replica) in topics.open_replicas() {
+            if target.topic.definition.is_incomplete {
+                continue;
+            }
             let topic = &target.topic.name;
             let partition = target.partition;
             let now = peers.retention_time(Duration::from_millis(target.topic.settings.retention_ms));

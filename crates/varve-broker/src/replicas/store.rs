@@ -18,6 +18,7 @@ use varve_types::{NodeId, PartitionId, Term, TopicName};
 use crate::cluster::{ClusterView, MetadataState};
 use crate::forward::Forwarder;
 use crate::local_topics::{AnyCommandLog, EffectiveSettings, Replica};
+use crate::stores::{FileStoreUrls, NodeStores};
 
 /// Longest time for the report of a damaged replica to be committed. The next attempt to open the replica reports it
 /// again.
@@ -32,6 +33,7 @@ pub(crate) struct ReplicaStore {
     pub(crate) timing: RaftTiming,
     pub(crate) view: ClusterView,
     pub(crate) forwarder: Forwarder,
+    pub(crate) stores: NodeStores,
     /// Opens the partitions of [`TopicKind::Groups`].
     pub(crate) group_shards: ShardOpener,
 }
@@ -68,6 +70,7 @@ pub(super) struct WantedReplica {
     pub(super) topic: TopicName,
     pub(super) kind: TopicKind,
     pub(super) settings: EffectiveSettings,
+    pub(super) store_urls: FileStoreUrls,
     /// The initial voters of the group. The first one starts the first election. Empty if this node is not an initial
     /// voter.
     pub(super) initial_voters: Vec<NodeId>,
@@ -359,9 +362,10 @@ impl WantedReplica {
     }
 
     /// Applies the settings to an open replica. Internal topics have fixed settings.
-    pub(super) fn alter(&self, partition: &Partition) {
+    pub(super) fn alter(&self, partition: &Partition, stores: &NodeStores) {
         if self.kind == TopicKind::Records {
             partition.alter(&self.settings.partition());
+            partition.set_stores(stores.of_replica(&self.store_urls));
         }
     }
 }

@@ -16,7 +16,7 @@ use futures::FutureExt;
 use tokio::time::timeout;
 use varve_authz::Action;
 use varve_controller::{Command, MetadataError, Response, SettingsChange, TopicSettings};
-use varve_replica::SharedRead;
+use varve_replica::{ArchiveStatus, SharedRead};
 use varve_types::{ApiError, NodeId, PartitionId, Reason, Timestamp, TopicId, TopicName, meta};
 
 use crate::access::RequestContext;
@@ -101,6 +101,15 @@ impl Topics {
         self.local.known(name)
     }
 
+    /// The sum of a value over the archives of the partitions that this node leads.
+    #[must_use]
+    pub fn sum_of_led(&self, value: fn(&ArchiveStatus) -> u64) -> u64 {
+        let all = self.all();
+        let replicas = all.values().flat_map(|topic| topic.open_replicas());
+        let led = replicas.filter(|(_, replica)| replica.progress().leader == Some(self.view.this()));
+        led.map(|(_, replica)| value(&replica.status().archive)).fold(0, u64::saturating_add)
+    }
+
     /// The partitions that this node was the last to lead, and that have no leader now. The metadata keep the last
     /// reported leader, even after it has lost its majority.
     #[must_use]
@@ -120,16 +129,25 @@ impl Topics {
     /// A topic that clients may use. If it is unknown here, the controller is asked whether it has just been created.
     ///
     /// # Errors
-    /// `TOPIC_NOT_FOUND`; `NO_LEADER` if the controller has no leader; `INVALID_TOPIC_NAME` if the topic is internal.
+    /// `TOPIC_NOT_FOUND`; `NO_LEADER` if the controller has no leader, or the topic is incomplete; `INVALID_TOPIC_NAME`
+    /// if it is internal.
     pub async fn get(&self, name: &str) -> Result<Arc<Topic>, ApiError> {
-        let topic = self.get_any(name).await?;
+        let mut topic = self.get_any(name).await?;
+        if topic.definition.is_incomplete {
+            // Another node may just have told the caller that it is complete.
+            Box::pin(self.barrier()).await?;
+            topic = self.known(name).ok_or_else(|| topic.deleted_error())?;
+        }
+        if topic.definition.is_incomplete {
+            return Err(metadata_error(MetadataError::TopicIncomplete(name.to_owned())));
+        }
         if topic.definition.is_internal() {
             return Err(metadata_error(MetadataError::InternalTopic(name.to_owned())));
         }
         Ok(topic)
     }
 
-    /// As [`Topics::get`], but also returns internal topics.
+    /// As [`Topics::get`], but also returns internal and incomplete topics.
     ///
     /// # Errors
     /// `TOPIC_NOT_FOUND`; `NO_LEADER` if the controller has no leader.
@@ -221,7 +239,8 @@ impl Topics {
         self.get_any(GROUPS_TOPIC).await
     }
 
-    fn preferred_nodes(&self) -> Vec<NodeId> {
+    /// The nodes that new replicas should be on.
+    pub(crate) fn preferred_nodes(&self) -> Vec<NodeId> {
         self.view.liveness().preferred_for_replicas()
     }
 
@@ -292,7 +311,7 @@ impl Topics {
     /// Waits a few seconds until the partitions of a topic are open and have leaders. If that fails, for example
     /// because servers are down, this returns no error: the partitions exist, and a client that repeated the change
     /// would only be refused.
-    async fn wait_for_new_partitions(&self, name: &TopicName) {
+    pub(crate) async fn wait_for_new_partitions(&self, name: &TopicName) {
         let ready = async {
             self.wait_until_opened(name).await;
             if let Some(topic) = self.known(name.as_str()).filter(|topic| !topic.has_failed_replica()) {

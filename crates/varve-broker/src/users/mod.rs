@@ -132,6 +132,22 @@ impl Users {
         Ok(())
     }
 
+    /// Creates a user from a backup, unless one with this name exists. Returns whether it was created. The caller must
+    /// have authorized the request.
+    ///
+    /// # Errors
+    /// `QUOTA`; `INVALID_REQUEST` if the name is invalid.
+    pub(crate) async fn restore(&self, name: &str, user: User) -> Result<bool, ApiError> {
+        let decoy_secret = Secret::new(&hex(&self.random()));
+        match self
+            .change(Command::SetUser { name: name.to_owned(), user, replace: false, decoy_secret })
+            .await
+        {
+            Err(error) if error.reason == Reason::UserExists => Ok(false),
+            created => created.map(|()| true),
+        }
+    }
+
     /// The iterations of a user's password for a mechanism; `None` if it has none. The caller must have authorized the
     /// request.
     #[must_use]

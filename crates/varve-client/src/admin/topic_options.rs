@@ -40,6 +40,12 @@ pub enum TopicSetting {
     SegmentTime(Duration),
     /// Sets [`TopicSettings::min_cleanable_dirty_ratio`].
     MinCleanableDirtyRatio(f64),
+    /// Sets [`TopicSettings::remote_storage`].
+    RemoteStorage(bool),
+    /// Sets [`TopicSettings::local_retention_time`], rounded up to milliseconds.
+    LocalRetentionTime(Duration),
+    /// Sets [`TopicSettings::local_retention_bytes`].
+    LocalRetentionBytes(u64),
 }
 
 /// The settings of a topic. `None` stands for the server's default.
@@ -66,6 +72,14 @@ pub struct TopicSettings {
     pub segment_time: Option<Duration>,
     /// The share of a partition that has to be uncompacted before compaction starts, from 0 to 1.
     pub min_cleanable_dirty_ratio: Option<f64>,
+    /// Whether old records move from the disks to the cluster's store. Those that have moved stay there if this is
+    /// switched off.
+    pub remote_storage: Option<bool>,
+    /// How long after they were appended records move to the store. 0 means no limit. The default is one day, or no
+    /// limit if the size has one.
+    pub local_retention_time: Option<Duration>,
+    /// The size on the disks beyond which the oldest records of a partition move to the store. 0 means no limit.
+    pub local_retention_bytes: Option<u64>,
 }
 
 impl TopicSettings {
@@ -86,6 +100,9 @@ impl TopicSettings {
             delete_retention: settings.delete_retention_ms.map(Duration::from_millis),
             segment_time: settings.segment_ms.map(Duration::from_millis),
             min_cleanable_dirty_ratio: settings.min_cleanable_dirty_ratio,
+            remote_storage: settings.remote_storage,
+            local_retention_time: settings.local_retention_ms.map(Duration::from_millis),
+            local_retention_bytes: settings.local_retention_bytes,
         }
     }
 }
@@ -121,9 +138,7 @@ impl TopicOptions {
 
     /// Sets one setting.
     pub fn set(mut self, setting: TopicSetting) -> Self {
-        // Rounded up, because a retention of 0 would retain everything.
-        let ms =
-            |time: Duration| Some(u64::try_from(time.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX));
+        let ms = |time| Some(ms_rounded_up(time));
         let settings = &mut self.settings;
         match setting {
             TopicSetting::RetentionBytes(bytes) => settings.retention_bytes = Some(bytes),
@@ -140,13 +155,17 @@ impl TopicOptions {
             TopicSetting::DeleteRetention(time) => settings.delete_retention_ms = ms(time),
             TopicSetting::SegmentTime(time) => settings.segment_ms = ms(time),
             TopicSetting::MinCleanableDirtyRatio(ratio) => settings.min_cleanable_dirty_ratio = Some(ratio),
+            TopicSetting::RemoteStorage(is_on) => settings.remote_storage = Some(is_on),
+            TopicSetting::LocalRetentionTime(time) => settings.local_retention_ms = ms(time),
+            TopicSetting::LocalRetentionBytes(bytes) => settings.local_retention_bytes = Some(bytes),
         }
         self
     }
 
     /// Returns a setting of an existing topic to the server's default. The names are `retention_bytes`, `retention_ms`,
     /// `segment_bytes`, `record_bytes_max`, `cleanup_policy`, `min_compaction_lag_ms`, `max_compaction_lag_ms`,
-    /// `min_cleanable_dirty_ratio`, `delete_retention_ms` and `segment_ms`.
+    /// `min_cleanable_dirty_ratio`, `delete_retention_ms`, `segment_ms`, `remote_storage`, `local_retention_ms` and
+    /// `local_retention_bytes`.
     pub fn reset(mut self, name: &str) -> Self {
         self.reset_settings.push(name.to_owned());
         self
@@ -170,6 +189,11 @@ impl TopicOptions {
             reset_settings: self.reset_settings,
         }
     }
+}
+
+/// Converts a setting to milliseconds. Rounds up, because a retention of 0 would retain everything.
+pub(super) fn ms_rounded_up(time: Duration) -> u64 {
+    u64::try_from(time.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]

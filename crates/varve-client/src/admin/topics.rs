@@ -40,6 +40,50 @@ pub struct Topic {
     pub effective_settings: TopicSettings,
     /// All partitions, sorted by number.
     pub partitions: Vec<Partition>,
+    /// Where its first records came from, if it is a branch or was restored.
+    pub origin: Option<TopicOrigin>,
+    /// Whether the restore or branch that creates it has not finished. It can be neither read nor written until then.
+    pub is_incomplete: bool,
+    /// The names of its branches.
+    pub branches: Vec<String>,
+    /// The size of the files that it shares with its source and its branches. `None` if it has neither, or a partition
+    /// did not answer.
+    pub shared_bytes: Option<u64>,
+}
+
+/// The source of a branch or of a restored [`Topic`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum TopicOrigin {
+    /// Another topic of the cluster.
+    Branch {
+        /// The name of that topic.
+        source: String,
+        /// The append time up to which records were taken; `None` for all.
+        at: Option<Timestamp>,
+    },
+    /// A backup.
+    Backup {
+        /// The address of its store.
+        store: String,
+        /// Its id.
+        backup: String,
+        /// The name of the topic in it.
+        topic: String,
+        /// The append time up to which records were taken; `None` for all.
+        at: Option<Timestamp>,
+    },
+}
+
+impl TopicOrigin {
+    fn from_proto(origin: v1::TopicOrigin) -> Self {
+        let v1::TopicOrigin { topic, store, backup, until_time } = origin;
+        let at = until_time.as_ref().and_then(ms_from_timestamp).map(Timestamp::new);
+        match backup.is_empty() {
+            true => Self::Branch { source: topic, at },
+            false => Self::Backup { store, backup, topic, at },
+        }
+    }
 }
 
 /// A partition of a [`Topic`]. Its offsets and size are `None` if no server with a replica answered.
@@ -58,7 +102,8 @@ pub struct Partition {
     pub high_watermark: Option<Offset>,
     /// The size of one replica on disk.
     pub size_bytes: Option<u64>,
-    /// The archive of that replica. `None` unless the topic is compacted, or has an archive from earlier compaction.
+    /// The archive of that replica. `None` unless the topic is compacted or has remote storage, or the partition has
+    /// archive files.
     pub archive: Option<PartitionArchive>,
 }
 
@@ -66,8 +111,12 @@ pub struct Partition {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct PartitionArchive {
-    /// The size of the files.
+    /// The size of the files on the disk.
     pub size_bytes: u64,
+    /// The size of the files in the cluster's store.
+    pub remote_bytes: u64,
+    /// The size of the files that are still read from a backup, because they are not copied yet.
+    pub restoring_bytes: u64,
     /// The number of files that the replica lacks, or that are damaged.
     pub missing_files: u32,
     /// The size of the records that are not compacted yet.
@@ -88,7 +137,7 @@ impl TopicSummary {
 }
 
 impl Topic {
-    fn from_proto(topic: v1::Topic) -> Result<Self, ClientError> {
+    pub(super) fn from_proto(topic: v1::Topic) -> Result<Self, ClientError> {
         Ok(Self {
             name: TopicName::new(&topic.name)?,
             id: topic.id.parse().ok(),
@@ -97,6 +146,10 @@ impl Topic {
             settings: TopicSettings::from_proto(topic.settings.unwrap_or_default()),
             effective_settings: TopicSettings::from_proto(topic.effective_settings.unwrap_or_default()),
             partitions: topic.partitions.into_iter().map(Partition::from_proto).collect(),
+            origin: topic.origin.map(TopicOrigin::from_proto),
+            is_incomplete: topic.incomplete,
+            branches: topic.branches,
+            shared_bytes: topic.shared_bytes,
         })
     }
 }
@@ -112,6 +165,8 @@ impl Partition {
             size_bytes: partition.size_bytes,
             archive: partition.archive.map(|archive| PartitionArchive {
                 size_bytes: archive.size_bytes,
+                remote_bytes: archive.remote_bytes,
+                restoring_bytes: archive.restoring_bytes,
                 missing_files: archive.missing_files,
                 dirty_bytes: archive.dirty_bytes,
                 pass_percent: archive.pass_percent,

@@ -1,6 +1,7 @@
 //! An in-memory test cluster with real sockets. Its servers share one log, so that every append is committed.
 //! Tests can make servers lag, change leaders, and return wrong metadata.
 
+mod backup_service;
 mod cluster_service;
 mod group_service;
 mod log_service;
@@ -24,6 +25,7 @@ use varve_api::limits::MESSAGE_BYTES_MAX;
 use varve_api::status::to_status;
 use varve_api::time::timestamp_from_ms;
 use varve_api::v1;
+use varve_api::v1::backup_service_server::BackupServiceServer;
 use varve_api::v1::cluster_service_server::ClusterServiceServer;
 use varve_api::v1::group_service_server::GroupServiceServer;
 use varve_api::v1::log_service_server::LogServiceServer;
@@ -87,6 +89,8 @@ pub(crate) struct ClusterState {
     pub(crate) forwardable: Vec<&'static str>,
     /// The servers that accepted consume streams, in order.
     pub(crate) readers: Vec<usize>,
+    /// The servers that got calls of `BackupService`, in order.
+    pub(crate) backup_servers: Vec<usize>,
     /// The highest offset known to a lagging server.
     pub(crate) known_until: HashMap<usize, u64>,
     pub(crate) next_producer_id: i64,
@@ -313,6 +317,7 @@ impl FakeCluster {
             }))
             .add_service(log)
             .add_service(health_service)
+            .add_service(BackupServiceServer::new(node.clone()))
             .add_service(ClusterServiceServer::new(node.clone()))
             .add_service(GroupServiceServer::new(node));
         listener.set_nonblocking(true).expect("the listener becomes non-blocking");

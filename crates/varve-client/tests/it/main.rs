@@ -1,6 +1,7 @@
 //! Tests the client against an in-memory cluster with fault injection.
 
 mod admin;
+mod backups;
 mod calls;
 mod chaos;
 mod cluster;

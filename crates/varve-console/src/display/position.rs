@@ -108,6 +108,18 @@ pub fn parse_end(text: &str) -> Result<EndPosition, String> {
     }
 }
 
+/// Parses `2026-11-23T02:43Z`, `1795401793`, either of them after `@`, or `-1h`. `1h` is the same as `-1h`.
+pub fn parse_time_position(text: &str) -> Result<TimePosition, String> {
+    let has_unit = text.ends_with(|last: char| last.is_ascii_lowercase());
+    let parsed = match text.strip_prefix('-') {
+        Some(ago) => parse_duration(ago).map(TimePosition::Ago),
+        None if has_unit => parse_duration(text).map(TimePosition::Ago),
+        None => parse_time(text.strip_prefix('@').unwrap_or(text)).map(TimePosition::At),
+    };
+    parsed
+        .map_err(|_| "use a time with its zone, such as 2026-12-01T12:00Z, or a duration such as -1d".into())
+}
+
 /// A position that both `--from` and `--until` accept.
 enum Point {
     Offset(u64),
@@ -131,6 +143,19 @@ fn is_digits(text: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn times_are_absolute_or_relative() {
+        for text in ["1970-01-01T00:01Z", "@1970-01-01T01:01+01:00", "60"] {
+            assert_eq!(parse_time_position(text), Ok(TimePosition::At(60_000)), "{text}");
+        }
+        for text in ["-1m", "1m"] {
+            assert_eq!(parse_time_position(text), Ok(TimePosition::Ago(Duration::from_secs(60))), "{text}");
+        }
+        for text in ["", "yesterday", "--yes", "2026-12-01T12:00"] {
+            assert!(parse_time_position(text).is_err(), "{text}");
+        }
+    }
 
     #[test]
     fn positions_are_parsed() {

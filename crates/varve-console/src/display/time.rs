@@ -18,8 +18,8 @@ const DATE: StaticFormatDescription = format_description!("[year]-[month]-[day]"
 const TIME: StaticFormatDescription =
     format_description!("[year]-[month]-[day]T[hour]:[minute]:[second].[subsecond digits:3]Z");
 
-/// Parses `2026-11-23T02:43:13.5Z` (also with an offset such as `+01:00`), `2026-11-23` (midnight UTC), seconds since
-/// 1970 such as `1795401793.5`, or milliseconds since 1970 such as `1795401793500`.
+/// Parses `2026-11-23T02:43:13.5Z` (also without seconds, or with an offset such as `+01:00`), `2026-11-23` (midnight
+/// UTC), seconds since 1970 such as `1795401793.5`, or milliseconds since 1970 such as `1795401793500`.
 pub fn parse_time(text: &str) -> Result<i64, String> {
     let is_date = text.contains('-') && !text.starts_with('-');
     let parsed = if is_date { rfc3339(text) } else { unix_time(text) };
@@ -44,6 +44,11 @@ pub fn now_ms() -> i64 {
 }
 
 fn rfc3339(text: &str) -> Option<i64> {
+    // RFC 3339 requires seconds.
+    let text = &match text.split_at_checked("2026-11-23T02:43".len()) {
+        Some((minutes, zone)) if zone.starts_with(['Z', '+', '-']) => format!("{minutes}:00{zone}"),
+        _ => text.to_owned(),
+    };
     let time = match Date::parse(text, DATE) {
         Ok(date) => date.midnight().assume_utc(),
         Err(_) => OffsetDateTime::parse(text, &Rfc3339).ok()?,

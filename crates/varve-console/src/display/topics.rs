@@ -1,9 +1,11 @@
 //! The state of partitions and topics in words, and their sizes.
 
+use varve_api::time::ms_from_timestamp;
 use varve_api::v1::{CleanupPolicy, Partition, PartitionArchive, Server, ServerState, Topic};
 use varve_types::replicas_wanted;
 
 use crate::display::text::{count, human_bytes, human_count, plural};
+use crate::display::time::format_time;
 
 /// The state of a partition without problems.
 pub const OK: &str = "ok";
@@ -70,6 +72,9 @@ impl<'a> ReplicationCheck<'a> {
 /// partition without a leader has priority.
 #[must_use]
 pub fn topic_state(topic: &Topic, servers: &[Server]) -> String {
+    if topic.incomplete {
+        return "incomplete".into();
+    }
     let replication = ReplicationCheck::new(servers, topic.replication_factor);
     let states = topic.partitions.iter().map(|partition| (partition, replication.state(partition)));
     let problems: Vec<(&Partition, String)> = states.filter(|(_, state)| state != OK).collect();
@@ -84,15 +89,40 @@ pub fn topic_state(topic: &Topic, servers: &[Server]) -> String {
     format!("{state}: partition {}{others}", partition.partition)
 }
 
+/// Where the records of a topic came from, and which topics share them, as names and values. Empty for most topics.
+#[must_use]
+pub fn describe_origin(topic: &Topic) -> Vec<(&'static str, String)> {
+    let mut lines = Vec::new();
+    if let Some(origin) = &topic.origin {
+        let source = match origin.backup.as_str() {
+            "" => format!("branch of {}", origin.topic),
+            backup => format!("topic {} of backup {backup} in {}", origin.topic, origin.store),
+        };
+        let until = origin.until_time.as_ref().and_then(ms_from_timestamp);
+        let until = until.map(|ms| format!(", at {}", format_time(ms))).unwrap_or_default();
+        lines.push(("origin", format!("{source}{until}")));
+    }
+    if topic.incomplete {
+        let advice =
+            "not usable yet; if its restore or branch was interrupted, repeat it or delete the topic";
+        lines.push(("incomplete", advice.to_owned()));
+    }
+    if !topic.branches.is_empty() {
+        lines.push(("branches", topic.branches.join(", ")));
+    }
+    lines.extend(topic.shared_bytes.map(|bytes| ("shared", human_bytes(bytes))));
+    lines
+}
+
 /// Number of offsets in a partition; `None` if no server has reported them. After compaction, it has fewer records.
 #[must_use]
 pub fn offset_count(partition: &Partition) -> Option<u64> {
     Some(partition.high_watermark?.saturating_sub(partition.log_start_offset.unwrap_or(0)))
 }
 
-/// Whether compaction may have removed records of a topic. The archive remains if compaction is switched off.
+/// Whether compaction may have removed records of a topic. The gaps remain if compaction is switched off.
 fn may_have_gaps(topic: &Topic) -> bool {
-    is_compacted(topic) || topic.partitions.iter().any(|partition| partition.archive.is_some())
+    is_compacted(topic) || archives(topic).any(|archive| archive.compacted)
 }
 
 /// The words before a number of records that was computed from offsets: `at most ` for a compacted topic, or else none.
@@ -176,6 +206,23 @@ pub fn parse_cleanup_policy(text: &str) -> Result<CleanupPolicy, String> {
 pub fn is_compacted(topic: &Topic) -> bool {
     let policy = topic.effective_settings.unwrap_or_default().cleanup_policy();
     matches!(policy, CleanupPolicy::Compact | CleanupPolicy::CompactDelete)
+}
+
+/// Whether a topic has remote storage, or still has records in the cluster's store.
+#[must_use]
+pub fn uses_store(topic: &Topic) -> bool {
+    topic.effective_settings.unwrap_or_default().remote_storage()
+        || archives(topic).any(|archive| archive.remote_bytes > 0)
+}
+
+/// Whether a topic has records that are not copied from their backup yet.
+#[must_use]
+pub fn is_restoring(topic: &Topic) -> bool {
+    archives(topic).any(|archive| archive.restoring_bytes > 0)
+}
+
+fn archives(topic: &Topic) -> impl Iterator<Item = PartitionArchive> {
+    topic.partitions.iter().filter_map(|partition| partition.archive)
 }
 
 /// What is left to compact in a partition: `12.0 MiB`, or `12.0 MiB (pass at 40 %)`.

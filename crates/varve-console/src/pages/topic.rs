@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use crate::display::text::{human_bytes, human_duration, plural};
 use crate::display::topics::{
-    OK, ReplicationCheck, cleanup_policy_name, describe_records, is_compacted, partition_records_cell,
-    server_name, topic_bytes, uncompacted_cell,
+    OK, ReplicationCheck, cleanup_policy_name, describe_origin, describe_records, is_compacted, is_restoring,
+    partition_records_cell, server_name, topic_bytes, uncompacted_cell, uses_store,
 };
 use maud::{Markup, html};
 use varve_api::v1::{AlterTopicRequest, Server, Topic, TopicSettings};
@@ -43,6 +43,8 @@ pub(super) fn head(console: &Console, topic: &Topic, current: TopicTab) -> Marku
                 (plural(topic.partitions.len(), "partition")) " with " (describe_records(topic))
                 @if let Some(bytes) = topic_bytes(topic) { " (" (human_bytes(bytes)) ")" }
                 ". Keeps records: " (retention(topic)) "."
+                @if topic.effective_settings.unwrap_or_default().remote_storage() { " Old records move to the store of the cluster." }
+                @for (name, value) in describe_origin(topic) { br; (name) ": " (value) }
             },
             actions: html! {
                 @if console.is_private() { a .button.main href={ (path) "/produce" } { "Produce a record" } }
@@ -86,6 +88,8 @@ fn table(topic: &Topic, servers: &[Server], start: usize) -> Markup {
     let replicas = ReplicationCheck::new(servers, topic.replication_factor);
     let server = |id: u64| server_name(servers, id);
     let number = |value: Option<u64>| or_dash(value, |value| value.to_string());
+    let shows_store = uses_store(topic);
+    let shows_backup = is_restoring(topic);
     let records = format!("/topics/{}", topic.name);
     html! {
         div .scroll {
@@ -104,6 +108,8 @@ fn table(topic: &Topic, servers: &[Server], start: usize) -> Markup {
                             th scope="col" .number { "Archive" }
                             th scope="col" .number { "Uncompacted" }
                         }
+                        @if shows_store { th scope="col" .number { "In the store" } }
+                        @if shows_backup { th scope="col" .number { "Left to restore" } }
                         th scope="col" { "State" }
                     }
                 }
@@ -127,6 +133,12 @@ fn table(topic: &Topic, servers: &[Server], start: usize) -> Markup {
                             @if is_compacted(topic) {
                                 td .number data-label="Archive" { (or_dash(partition.archive, |archive| human_bytes(archive.size_bytes))) }
                                 td .number data-label="Uncompacted" { (or_dash(partition.archive, uncompacted_cell)) }
+                            }
+                            @if shows_store {
+                                td .number data-label="In the store" { (or_dash(partition.archive, |archive| human_bytes(archive.remote_bytes))) }
+                            }
+                            @if shows_backup {
+                                td .number data-label="Left to restore" { (or_dash(partition.archive, |archive| human_bytes(archive.restoring_bytes))) }
                             }
                             td data-label="State" {
                                 @if problem == OK { (state(Severity::Good, OK)) }

@@ -176,6 +176,9 @@ pub(super) fn state_markup(topic: &Topic, servers: &[Server]) -> Markup {
 
 /// The state of a topic in a few words, for a narrow column. A problem is a link to the partitions.
 fn short_state(topic: &Topic, servers: &[Server]) -> Markup {
+    if topic.incomplete {
+        return state_markup(topic, servers);
+    }
     let details = topic_state(topic, servers);
     let replication = ReplicationCheck::new(servers, topic.replication_factor);
     let count = |has_problem: &dyn Fn(&Partition) -> bool| {

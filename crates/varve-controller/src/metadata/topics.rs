@@ -1,9 +1,13 @@
 //! Commands for topics.
 
 use super::replicas::check_replica_count;
-use crate::limits::{GROUP_SHARD_REPLICAS, GROUP_SHARDS, PARTITIONS_MAX, SETTINGS_WITHOUT_EFFECT_BYTES_MAX};
+use crate::limits::{
+    GROUP_SHARD_REPLICAS, GROUP_SHARDS, ORIGINS_BYTES_MAX, PARTITIONS_MAX, SETTINGS_WITHOUT_EFFECT_BYTES_MAX,
+};
 use crate::replica_placer::ReplicaPlacer;
-use crate::{Metadata, MetadataError, Placement, Response, SettingsChange, Topic, TopicKind, TopicSettings};
+use crate::{
+    Metadata, MetadataError, Origin, Placement, Response, SettingsChange, Topic, TopicKind, TopicSettings,
+};
 use std::sync::Arc;
 use varve_types::{NodeId, PartitionId, Timestamp, TopicName};
 
@@ -31,13 +35,64 @@ impl Metadata {
         if self.nodes.last_id().is_none() {
             return Err(MetadataError::NoNodes);
         }
-        topic.settings.check()?;
+        self.check_settings(&topic.settings)?;
         self.check_settings_size(name, &topic.settings)?;
         topic.partitions = self.assign_partition_ids(partitions as usize)?;
         let name: Arc<str> = name.into();
         self.place_partitions(&name, &topic, 0, alive);
         Arc::make_mut(&mut self.topics).insert(name, Arc::new(topic));
         self.changed(Response::Done)
+    }
+
+    /// Creates an incomplete topic with this number of partitions. `topic` has none yet.
+    pub(super) fn begin_topic(
+        &mut self,
+        name: &str,
+        topic: Topic,
+        partitions: u32,
+        alive: &[NodeId],
+    ) -> Result<Response, MetadataError> {
+        if let Some(Origin::Branch { source, .. }) = &topic.origin
+            && self.source_of(&topic).is_none_or(|source| !source.serves_clients())
+        {
+            return Err(MetadataError::TopicNotFound(source.clone()));
+        }
+        let origins = self.topics.values().filter_map(|other| other.origin.as_ref()).chain(&topic.origin);
+        if origins.map(Origin::size_bytes).sum::<usize>() > ORIGINS_BYTES_MAX {
+            return Err(MetadataError::TooManyOrigins);
+        }
+        let first = PartitionId::new(self.next_partition);
+        self.create_topic(name, topic, partitions, alive)?;
+        Ok(Response::Topic(first))
+    }
+
+    pub(super) fn complete_topic(&mut self, partition: PartitionId) -> Result<Response, MetadataError> {
+        let (name, topic) = self.topic_of(partition).ok_or(MetadataError::PartitionNotFound(partition))?;
+        if !topic.is_incomplete {
+            return Ok(Response::Done);
+        }
+        let topic = Topic { is_incomplete: false, ..topic.clone() };
+        Arc::make_mut(&mut self.topics).insert(name, Arc::new(topic));
+        self.changed(Response::Done)
+    }
+
+    pub(super) fn abort_topic(&mut self, partition: PartitionId) -> Result<Response, MetadataError> {
+        match self.topic_of(partition) {
+            Some((name, topic)) if topic.is_incomplete => self.delete_topic(&name),
+            _ => Ok(Response::Done),
+        }
+    }
+
+    /// The topic of a partition, with its name.
+    fn topic_of(&self, partition: PartitionId) -> Option<(Arc<str>, &Topic)> {
+        let (name, _) = self.partition_name(partition)?;
+        Some((name.into(), self.topic(name)?))
+    }
+
+    /// The source of a branch, unless it was deleted.
+    fn source_of(&self, branch: &Topic) -> Option<&Topic> {
+        let Some(Origin::Branch { source, .. }) = &branch.origin else { return None };
+        self.topic(source).filter(|source| branch.is_branch_of(source))
     }
 
     pub(super) fn create_groups_topic(
@@ -54,6 +109,8 @@ impl Metadata {
             replication_factor: GROUP_SHARD_REPLICAS,
             created_ms,
             settings: TopicSettings::default(),
+            origin: None,
+            is_incomplete: false,
         };
         self.create_topic(Topic::GROUPS, topic, GROUP_SHARDS, alive)
     }
@@ -72,6 +129,9 @@ impl Metadata {
         if topic.is_internal() {
             return Err(MetadataError::InternalTopic(name.to_string()));
         }
+        if topic.is_incomplete {
+            return Err(MetadataError::TopicIncomplete(name.to_string()));
+        }
         let name = Arc::clone(name);
         let before = Arc::clone(topic);
         let has = before.partitions.len();
@@ -86,7 +146,7 @@ impl Metadata {
             topic.replication_factor = factor;
         }
         topic.settings.change(change);
-        topic.settings.check()?;
+        self.check_settings(&topic.settings)?;
         self.check_settings_size(&name, &topic.settings)?;
         topic.partitions.extend(self.assign_partition_ids(wanted - has)?);
         if topic == *before {
@@ -145,8 +205,18 @@ impl Metadata {
             placer.count_existing(placement);
         }
         for (number, id) in (0..).skip(from).zip(new) {
-            let placement = Placement::new(placer.place(*id, topic.replication_factor));
-            self.placements.insert(*id, Arc::clone(name), number, placement);
+            let shared = self.source_replicas(topic, number);
+            let replicas = shared.unwrap_or_else(|| placer.place(*id, topic.replication_factor));
+            self.placements.insert(*id, Arc::clone(name), number, Placement::new(replicas));
         }
+    }
+
+    /// The nodes with the files that a partition of a new branch shares with its source.
+    fn source_replicas(&self, branch: &Topic, number: u32) -> Option<Vec<NodeId>> {
+        let source = self.source_of(branch).filter(|_| branch.is_incomplete)?;
+        let placement = self.placement(*source.partitions.get(number as usize)?)?;
+        let exists = |node: &NodeId| self.node(*node).is_some_and(|node| !node.is_lost());
+        let replicas: Vec<NodeId> = placement.members().iter().copied().filter(exists).collect();
+        (!replicas.is_empty()).then_some(replicas)
     }
 }

@@ -6,6 +6,7 @@ mod any_command;
 mod checks;
 mod model;
 mod nodes;
+mod origins;
 mod placing;
 mod planning;
 mod voting;

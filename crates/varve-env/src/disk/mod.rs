@@ -86,6 +86,12 @@ pub trait Disk: Send + Sync + Debug + 'static {
     fn list(&self, path: &Path) -> io::Result<Vec<DirEntry>>;
     /// Renames a file or directory, replacing a file at `to`. Durable once both directories are synced.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
+    /// Gives the file `from` the second name `to`. Durable once the directory of `to` is synced. The file uses its space
+    /// once, until its last name is removed.
+    ///
+    /// # Errors
+    /// `AlreadyExists` if `to` exists. Other errors also occur if the file system has no hard links.
+    fn hard_link(&self, from: &Path, to: &Path) -> io::Result<()>;
     /// Removes a file. Durable once the directory is synced.
     fn remove_file(&self, path: &Path) -> io::Result<()>;
     /// Removes a directory with its content.

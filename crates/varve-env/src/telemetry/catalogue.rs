@@ -190,6 +190,25 @@ metrics! {
     /// Progress of the running pass of compaction, from 0 to 1.
     COMPACTION_PROGRESS = Kind::DynamicGauge, "varve.compaction.progress", "1", [TOPIC, PARTITION];
 
+    // Object storage and backups.
+    /// Requests of this node to object stores, including those of backups. A request includes its retries.
+    STORE_REQUESTS = Kind::Counter, "varve.store.requests", "{request}",
+        [Label { name: "operation", values: "`put`, `get`, `list`, `delete`" }, Label { name: "result", values: "`ok`, `not_found`, `failed`" }];
+    /// Bytes that this node has written to object stores, and read from them.
+    STORE_TRANSFERRED = Kind::Counter, "varve.store.transferred", "By",
+        [Label { name: "direction", values: "`upload`, `download`" }];
+    /// 1 if this node could write, read and delete an object in the cluster's store at its last attempt, otherwise 0.
+    /// Absent if the cluster has no store.
+    STORE_UP = Kind::DynamicGauge, "varve.store.up", "", [];
+    /// Bytes in the cluster's store, of the partitions that this node leads. A file counts for each topic that shares it.
+    STORE_SIZE = Kind::Gauge, "varve.store.size", "By", [];
+    /// Memory used for records that were read from object stores.
+    STORE_CACHE_SIZE = Kind::Gauge, "varve.store.cache.size", "By", [];
+    /// Bytes that are still read from a backup because they are not copied yet, of the partitions that this node leads.
+    RESTORE_REMAINING = Kind::Gauge, "varve.restore.remaining", "By", [];
+    /// Time at which the last complete backup of the cluster started, in seconds since 1970. Absent if there never was one.
+    BACKUP_LAST_START = Kind::DynamicGauge, "varve.backup.last_start", "s", [];
+
     // Consumers.
     /// Records that a consume stream has not received yet, for the streams that are furthest behind.
     STREAM_LAG = Kind::DynamicGauge, "varve.stream.lag", "{record}", [TOPIC, PARTITION, STREAM];

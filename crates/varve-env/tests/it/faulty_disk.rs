@@ -191,3 +191,22 @@ fn the_parent_of_a_relative_path_can_be_synced() {
     RealDisk.sync_dir(parent).unwrap();
     disk().sync_dir(parent).unwrap();
 }
+
+#[test]
+fn a_hard_link_shares_the_file_and_needs_a_sync_of_its_directory() {
+    let disk = disk();
+    let file = create(&disk, "/d/a");
+    write(&file, b"shared", 0);
+    file.sync_data().unwrap();
+    let [dir, a, b, c] = ["/d", "/d/a", "/d/b", "/d/c"].map(Path::new);
+    let space = disk.space(dir).unwrap();
+    disk.hard_link(a, b).unwrap();
+    assert_eq!(disk.hard_link(a, b).unwrap_err().kind(), ErrorKind::AlreadyExists);
+    assert_eq!(disk.space(dir).unwrap(), space);
+    disk.remove_file(a).unwrap();
+    disk.sync_dir(dir).unwrap();
+    disk.hard_link(b, c).unwrap();
+    let after = disk.crash(CrashMode::SyncedOnly);
+    assert_eq!(after.files(), [b]);
+    assert_eq!(after.contents(b).unwrap(), b"shared");
+}

@@ -431,3 +431,32 @@ fn one_subject_cannot_fill_a_shard() {
     groups.apply(&join_as("evil")).unwrap();
     assert_eq!(Groups::decode(&groups.encode()).unwrap(), groups);
 }
+
+fn restore(group: &str, offsets: &[(u64, u64)]) -> Command {
+    let new = |&(partition, offset): &(u64, u64)| NewOffset {
+        partition: PartitionId::new(partition),
+        offset: Offset::new(offset),
+        leader_epoch: -1,
+        metadata: "".into(),
+    };
+    let offsets = offsets.iter().map(new).collect();
+    Command::RestoreOffsets { group: group.into(), offsets, now: Timestamp::new(5) }
+}
+
+#[test]
+fn restore_only_adds_offsets_also_while_the_group_has_members() {
+    let mut tester = Tester::new(2);
+    tester.apply(&restore("g", &[(1, 10)])).unwrap();
+    tester.heartbeat("a", 0, None).unwrap();
+    tester.apply(&restore("g", &[(1, 3), (2, 20)])).unwrap();
+    let offsets = tester.groups.get("g").unwrap().offsets().values();
+    assert_eq!(offsets.map(|stored| stored.offset.get()).collect::<Vec<_>>(), [10, 20]);
+}
+
+#[test]
+fn full_shard_refuses_a_restore() {
+    let mut groups = Groups::default();
+    fill_shard(&mut groups);
+    let refused = groups.apply(&restore("new", &[(1, 10)])).unwrap_err();
+    assert!(matches!(refused, ConsumerGroupError::LimitReached { .. }), "{refused}");
+}

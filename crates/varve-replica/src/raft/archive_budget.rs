@@ -8,6 +8,8 @@ use tokio::time::{Instant, sleep_until};
 
 /// Files that a node fetches at the same time.
 const FETCHES_MAX: usize = 2;
+/// Files that a node uploads to backups at the same time. Each is in memory.
+const UPLOADS_MAX: usize = 2;
 
 /// Limits the work of a node on archive files.
 #[derive(Debug)]
@@ -15,6 +17,8 @@ pub(crate) struct ArchiveBudget {
     rate: Mutex<RateLimit>,
     /// Has a permit for each file that may be fetched.
     pub(super) fetches: Semaphore,
+    /// Has a permit for each file that may be uploaded to a backup.
+    pub(crate) uploads: Semaphore,
 }
 
 #[derive(Debug)]
@@ -27,7 +31,7 @@ struct RateLimit {
 impl Default for ArchiveBudget {
     fn default() -> Self {
         let rate = Mutex::new(RateLimit { bytes_per_second: ARCHIVE_RATE_DEFAULT, paid_at: None });
-        Self { rate, fetches: Semaphore::new(FETCHES_MAX) }
+        Self { rate, fetches: Semaphore::new(FETCHES_MAX), uploads: Semaphore::new(UPLOADS_MAX) }
     }
 }
 

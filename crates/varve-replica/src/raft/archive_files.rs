@@ -1,26 +1,28 @@
 //! Replication of archive files. The log only carries their names; the members fetch the bytes from each other.
 //!
-//! Three rules keep each archived record on a majority of the voters:
+//! Three rules keep the records of local files on a majority of the voters:
 //!
 //! 1. The leader commits a change of the manifest only after a majority has synced its file. The change names the
 //!    membership in which they were counted, and has no effect in another one.
 //! 2. The voters only change after a majority of the new ones has all files.
 //! 3. A replica deletes segments and files only when it has the files that replace them.
+//!
+//! A file in an object store counts as present on all members. The leader has read it back before it proposed it.
 
 use super::commands::wait_durable;
 use super::group::{RaftGroup, running};
 use super::membership;
 use super::messages::{Request, Response};
 use super::state_machine::MaintenanceRequests;
-use crate::CompactionError;
+use crate::ArchiveWorkError;
 use bytes::Bytes;
 use futures::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
-use tokio::sync::{RwLock, oneshot};
+use tokio::sync::{RwLock, oneshot, watch};
 use tokio::time::{Instant, sleep, timeout};
-use varve_archive::{FileEntry, FileHasher, Manifest, ManifestChange};
+use varve_archive::{ArchivedLog, FileEntry, FileHasher, Manifest, ManifestChange};
 use varve_storage::{ArchiveError, Entry, LogId};
 use varve_types::{Index, NodeId, Offset, Term, Timestamp};
 
@@ -34,6 +36,8 @@ const HAS_FILES_TIMEOUT: Duration = Duration::from_secs(1);
 const HAS_FILES_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a majority may take to fetch a new file, besides the time that the rate limit requires.
 const MAJORITY_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a majority may take to link the files of an import.
+const IMPORT_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long the leader waits for the other voters once a majority has a new file. They cannot serve reads of its range
 /// before they have it.
 const MINORITY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -44,8 +48,8 @@ const RETRY_PAUSE_MAX: Duration = Duration::from_secs(30);
 /// The state of a replica's work on archive files.
 #[derive(Debug, Default)]
 pub(crate) struct ArchiveWork {
-    /// The file that the leader wants to add to the manifest next.
-    offered: Mutex<Option<FileEntry>>,
+    /// The files that the leader has last asked for, and that were missing here.
+    offered: Mutex<Vec<FileEntry>>,
     /// See [`RaftGroup::files_missing_on`].
     missing_on: Mutex<BTreeMap<NodeId, u32>>,
     /// Changes of the manifest hold this exclusively, and changes of the voters share it. So no file is added between
@@ -53,11 +57,65 @@ pub(crate) struct ArchiveWork {
     pub(super) changes: Arc<RwLock<()>>,
     /// The progress of the running pass of compaction, from 0 to 1.
     pub(crate) pass_progress: Mutex<Option<f64>>,
+    /// When this replica has last moved a file.
+    pub(crate) last_move: Mutex<Option<Instant>>,
+    /// The end of the last file that could not be read for a move. The files after it have their turn first.
+    pub(crate) failed_move_end: Mutex<Option<Offset>>,
+    /// Held by the one operation that may propose changes of the manifest.
+    builder: tokio::sync::Mutex<()>,
+    pauses: watch::Sender<Pauses>,
+}
+
+/// The reasons for which background work must not change the manifest.
+#[derive(Debug, Default)]
+struct Pauses {
+    /// The number of [`Pause`]s that exist.
+    active: usize,
+    /// The time until which the dropped ones last.
+    until: Option<Instant>,
+}
+
+/// Keeps compaction and moves from changing the manifest, until some time after it is dropped. It only saves work: a
+/// backup or a branch notices if the manifest changes nevertheless, and begins again.
+pub(crate) struct Pause<'a> {
+    pauses: &'a watch::Sender<Pauses>,
+    lasts: Duration,
+}
+
+impl Drop for Pause<'_> {
+    fn drop(&mut self) {
+        self.pauses.send_modify(|pauses| {
+            pauses.active -= 1;
+            pauses.until = pauses.until.max(Some(Instant::now() + self.lasts));
+        });
+    }
+}
+
+impl ArchiveWork {
+    /// Interrupts the background work on the manifest.
+    pub(crate) fn pause(&self, lasts: Duration) -> Pause<'_> {
+        self.pauses.send_modify(|pauses| pauses.active += 1);
+        Pause { pauses: &self.pauses, lasts }
+    }
+
+    /// Waits until no change of the manifest is being built or proposed here. None begins until the result is dropped.
+    pub(crate) async fn wait_for_changes(&self) -> tokio::sync::MutexGuard<'_, ()> {
+        let builder = self.builder.lock().await;
+        drop(self.changes.read().await);
+        builder
+    }
+}
+
+/// The term and the voters under which a leader changes the manifest.
+#[derive(Debug)]
+pub(crate) struct ManifestTurn {
+    pub(crate) term: Term,
+    voters: StableVoters,
 }
 
 /// The voters of a group whose members are not changing.
-#[derive(Debug)]
-pub(crate) struct StableVoters {
+#[derive(Debug, PartialEq, Eq)]
+struct StableVoters {
     nodes: BTreeSet<NodeId>,
     /// The entry that names them.
     membership: Index,
@@ -82,11 +140,11 @@ impl RaftGroup {
         self.applied.borrow().manifest.end()
     }
 
-    /// The files of the applied manifest that this replica lacks, or that are damaged here.
+    /// The local files of the applied manifest that this replica lacks, or that are damaged here.
     pub(crate) fn missing_files(&self) -> Vec<FileEntry> {
         let (manifest, log_start) = self.applied_archive();
         let archive = self.log().archive();
-        manifest.files_from(log_start).iter().copied().filter(|file| !archive.has(file)).collect()
+        local_files(&manifest, log_start).filter(|file| !archive.has(file)).collect()
     }
 
     /// Lets the replica fetch the files that it lacks, and delete what they replace.
@@ -96,7 +154,7 @@ impl RaftGroup {
 
     /// The voters, unless the members are changing. The manifest does not change meanwhile, so that a new member does
     /// not fetch files that are replaced at once.
-    pub(crate) fn stable_voters(&self) -> Option<StableVoters> {
+    fn stable_voters(&self) -> Option<StableVoters> {
         let stored = self.log().end_state().membership?;
         let members = membership::decode(&stored.body)?;
         let is_stable =
@@ -107,7 +165,7 @@ impl RaftGroup {
 
     /// The version of the manifest, if this replica leads, and no change of a former leader or of a cancelled pass can
     /// still be applied.
-    pub(crate) fn stable_manifest_version(&self) -> Option<u64> {
+    fn stable_manifest_version(&self) -> Option<u64> {
         let _no_proposal = self.archive_work.changes.try_read().ok()?;
         let version = self.log().end_state().manifest.version();
         let is_applied =
@@ -115,68 +173,149 @@ impl RaftGroup {
         is_applied.then_some(version)
     }
 
-    /// Commits a change of the manifest, once a majority of `voters` has its file. This replica leads in `term`, and
-    /// has synced the file.
+    /// Returns the term in which this replica leads, once it has applied everything that was committed before.
+    pub(crate) async fn confirm_leadership(&self) -> Result<Term, ArchiveWorkError> {
+        let not_leader = || ArchiveWorkError::NotLeader { leader: self.leader() };
+        let term = self.leading().ok_or_else(not_leader)?;
+        let confirmed = self.barrier().await;
+        if confirmed.is_ok() && self.leading() == Some(term) { Ok(term) } else { Err(not_leader()) }
+    }
+
+    /// Runs work that changes the manifest, until a [`Pause`] interrupts it. Returns `None` if it cannot begin now.
+    pub(crate) async fn in_background<T, Work: Future<Output = Result<Option<T>, ArchiveWorkError>>>(
+        self: &Arc<Self>,
+        work: impl FnOnce(ManifestTurn) -> Work,
+    ) -> Result<Option<T>, ArchiveWorkError> {
+        let mut pauses = self.archive_work.pauses.subscribe();
+        let is_paused = {
+            let pauses = pauses.borrow_and_update();
+            pauses.active > 0 || pauses.until > Some(Instant::now())
+        };
+        let Some(_builder) = self.archive_work.builder.try_lock().ok().filter(|_| !is_paused) else {
+            return Ok(None);
+        };
+        let run = async {
+            let Some(turn) = self.begin_manifest_changes().await? else { return Ok(None) };
+            let term = turn.term;
+            tokio::select! {
+                biased;
+                () = self.leadership_lost(term) => Err(ArchiveWorkError::Interrupted),
+                result = work(turn) => result,
+            }
+        };
+        tokio::select! {
+            biased;
+            _ = pauses.changed() => Err(ArchiveWorkError::Interrupted),
+            result = run => result,
+        }
+    }
+
+    /// Returns `None` unless this replica leads, and neither the members nor the manifest are changing.
+    pub(crate) async fn begin_manifest_changes(
+        self: &Arc<Self>,
+    ) -> Result<Option<ManifestTurn>, ArchiveWorkError> {
+        let (Some(term), Some(voters)) = (self.leading(), self.stable_voters()) else { return Ok(None) };
+        let Some(version) = self.stable_manifest_version() else { return Ok(None) };
+        let turn = ManifestTurn { term, voters };
+        if self.log().archive().has_unlisted(version) {
+            // A change was abandoned. All replicas delete its file once the manifest has another version.
+            self.change_manifest(&turn, ManifestChange::empty(version)).await?;
+        }
+        Ok(Some(turn))
+    }
+
+    /// Commits a change of the manifest, once a majority of the voters has its file. This replica has synced the file,
+    /// or read it back from its store.
     pub(crate) async fn change_manifest(
         self: &Arc<Self>,
-        term: Term,
-        voters: &StableVoters,
+        turn: &ManifestTurn,
         change: ManifestChange,
-    ) -> Result<(), CompactionError> {
-        let change = ManifestChange { membership: voters.membership, ..change };
-        let committed = async {
-            if let Some(file) = change.file {
-                self.offer_file(&voters.nodes, file).await?;
-            }
-            let turn = Arc::clone(&self.archive_work.changes).write_owned().await;
-            let entry = Entry::archive(LogId::default(), Timestamp::default(), &change);
-            let group = Arc::clone(self);
-            let (sender, outcome) = oneshot::channel();
-            // In a task, so that the turn lasts as long as the proposal, even if the caller is cancelled.
-            drop(varve_env::spawn_task(async move {
-                drop(sender.send(group.commit_entry(term, entry).await));
-                drop(turn);
-            }));
-            outcome.await.ok().and_then(Result::ok).ok_or(CompactionError::Interrupted)
-        };
+    ) -> Result<(), ArchiveWorkError> {
+        let change = ManifestChange { membership: turn.voters.membership, ..change };
+        let entry = Entry::archive(LogId::default(), Timestamp::default(), &change);
         let size_bytes = change.file.map_or(0, |file| file.size_bytes);
         // A follower shares its rate with its own passes, and with the files of other leaders.
         let time_max = MAJORITY_TIMEOUT + 4 * self.peers().archive_budget().time_for(size_bytes);
-        tokio::select! {
-            biased;
-            () = self.leadership_lost(term) => return Err(CompactionError::Interrupted),
-            committed = timeout(time_max, committed) => committed.map_err(|_| CompactionError::NoMajority)??,
-        };
-        // Only this replica has proposed changes since it planned the pass.
+        self.commit_with_files(turn, entry, change.file.as_slice(), time_max).await?;
+        // Only this replica has proposed changes since it began its turn.
         let has_effect = self.applied.borrow().manifest.version() == change.version + 1;
-        if has_effect { Ok(()) } else { Err(CompactionError::Interrupted) }
+        if has_effect { Ok(()) } else { Err(ArchiveWorkError::Interrupted) }
     }
 
-    /// Lets the voters fetch a new file. Returns when a majority has it, and the others have had some time.
-    async fn offer_file(&self, voters: &BTreeSet<NodeId>, file: FileEntry) -> Result<(), CompactionError> {
+    /// Commits the import of a log, once a majority of the voters has its local files. This replica leads in `term`.
+    pub(crate) async fn commit_import(
+        self: &Arc<Self>,
+        term: Term,
+        log: &ArchivedLog,
+    ) -> Result<(), ArchiveWorkError> {
+        let turn = ManifestTurn { term, voters: self.stable_voters().ok_or(ArchiveWorkError::Interrupted)? };
+        self.commit_with_files(&turn, Entry::import(LogId::default(), log), log.files(), IMPORT_TIMEOUT).await
+    }
+
+    /// Commits an entry that names files, by rule 1.
+    async fn commit_with_files(
+        self: &Arc<Self>,
+        turn: &ManifestTurn,
+        entry: Entry,
+        files: &[FileEntry],
+        time_max: Duration,
+    ) -> Result<(), ArchiveWorkError> {
+        let term = turn.term;
+        let committed = async {
+            let files: Vec<_> = files.iter().copied().filter(FileEntry::is_local).collect();
+            if !files.is_empty() {
+                self.offer_files(&turn.voters, &files).await?;
+            }
+            let exclusive = Arc::clone(&self.archive_work.changes).write_owned().await;
+            self.check_voters(&turn.voters)?;
+            let group = Arc::clone(self);
+            let (sender, outcome) = oneshot::channel();
+            // In a task, so that the lock is held as long as the proposal, even if the caller is cancelled.
+            drop(varve_env::spawn_task(async move {
+                drop(sender.send(group.commit_entry(term, entry).await));
+                drop(exclusive);
+            }));
+            outcome.await.ok().and_then(Result::ok).map(drop).ok_or(ArchiveWorkError::Interrupted)
+        };
+        tokio::select! {
+            biased;
+            () = self.leadership_lost(term) => Err(ArchiveWorkError::Interrupted),
+            committed = timeout(time_max, committed) => committed.map_err(|_| ArchiveWorkError::NoMajority)?,
+        }
+    }
+
+    fn check_voters(&self, voters: &StableVoters) -> Result<(), ArchiveWorkError> {
+        if self.stable_voters().as_ref() == Some(voters) {
+            Ok(())
+        } else {
+            Err(ArchiveWorkError::Interrupted)
+        }
+    }
+
+    /// Lets the voters fetch new files. Returns when a majority has them, and the others have had some time.
+    async fn offer_files(&self, voters: &StableVoters, files: &[FileEntry]) -> Result<(), ArchiveWorkError> {
         let mut majority_since = None;
         loop {
-            let answers = self.ask_for_files(voters, &[file]).await;
+            let answers = self.ask_for_files(&voters.nodes, files).await;
             if is_majority(&answers) {
                 let since = *majority_since.get_or_insert_with(Instant::now);
-                if !answers.contains(&Some(1)) || since.elapsed() >= MINORITY_TIMEOUT {
+                let is_fetching = answers.iter().any(|missing| *missing > Some(0));
+                if !is_fetching || since.elapsed() >= MINORITY_TIMEOUT {
                     return Ok(());
                 }
             }
-            if self.stable_voters().is_none_or(|stable| stable.nodes != *voters) {
-                return Err(CompactionError::Interrupted);
-            }
+            self.check_voters(voters)?;
             sleep(HAS_FILES_INTERVAL).await;
         }
     }
 
-    /// Returns once a majority of `nodes` has all files of the manifest at the end of the log.
+    /// Returns once a majority of `nodes` has all local files of the manifest at the end of the log.
     pub(super) async fn wait_for_files(&self, nodes: &BTreeSet<NodeId>) {
         let mut pause = HAS_FILES_INTERVAL;
         loop {
-            let files = {
+            let files: Vec<_> = {
                 let end = self.log().end_state();
-                end.manifest.files_from(end.log_start_offset).to_vec()
+                local_files(&end.manifest, end.log_start_offset).collect()
             };
             if files.is_empty() {
                 return;
@@ -215,13 +354,14 @@ impl RaftGroup {
     /// How many of these files this replica has not synced. It begins to fetch them.
     pub(super) fn count_missing(&self, files: &[FileEntry]) -> u32 {
         let archive = self.log().archive();
-        let missing = files.iter().filter(|file| !archive.has(file));
-        let Some(newest) = missing.clone().max_by_key(|file| file.version) else { return 0 };
+        let missing: Vec<_> = files.iter().copied().filter(|file| !archive.has(file)).collect();
+        let count = u32::try_from(missing.len()).unwrap_or(u32::MAX);
         let mut offered = self.archive_work.offered.lock().unwrap_or_else(PoisonError::into_inner);
-        if offered.replace(*newest) != Some(*newest) {
+        if count > 0 && *offered != missing {
+            *offered = missing;
             self.request_archive_sync();
         }
-        u32::try_from(missing.count()).unwrap_or(u32::MAX)
+        count
     }
 
     /// A part of a file for another member; empty if this replica has no intact copy.
@@ -242,8 +382,8 @@ impl RaftGroup {
                 tracing::warn!(partition = %self.id(), %error, "cannot delete replaced archive files");
                 return false;
             }
-            // The leader waits for the offered file.
-            let mut wanted = self.offered_file().into_iter().chain(self.missing_files());
+            // The leader waits for the offered files.
+            let mut wanted = self.offered_files().into_iter().chain(self.missing_files());
             let Some(file) = wanted.find(|file| !failed.contains(&file.name)) else {
                 return failed.is_empty();
             };
@@ -253,11 +393,12 @@ impl RaftGroup {
         }
     }
 
-    /// The offered file, if this replica lacks it and it can still enter the manifest.
-    fn offered_file(&self) -> Option<FileEntry> {
-        let offered = *self.archive_work.offered.lock().unwrap_or_else(PoisonError::into_inner);
+    /// The offered files that this replica lacks, and that can still enter the manifest.
+    fn offered_files(&self) -> Vec<FileEntry> {
         let version = self.applied.borrow().manifest.version();
-        offered.filter(|file| file.version >= version && !self.log().archive().has(file))
+        let mut offered = self.archive_work.offered.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        offered.retain(|file| file.version >= version && !self.log().archive().has(file));
+        offered
     }
 
     /// Deletes the segments and files whose records this replica has in the files of the applied manifest.
@@ -267,7 +408,7 @@ impl RaftGroup {
         let archive = log.archive();
         let log_start = applied.log_start_offset;
         let manifest = applied.manifest;
-        let first_missing = manifest.files_from(log.tail_start()).iter().find(|file| !archive.has(file));
+        let first_missing = local_files(&manifest, log.tail_start()).find(|file| !archive.has(file));
         let tail_start = first_missing.map_or(manifest.end(), |file| file.start);
         let has_work = tail_start > log.tail_start() || archive.has_replaced(&manifest, log_start);
         let Some(last) = applied.last.filter(|_| has_work) else { return Ok(()) };
@@ -288,8 +429,13 @@ impl RaftGroup {
         Ok(())
     }
 
-    /// Fetches a file from any other member. Returns whether this replica has it now.
+    /// Links a file from another partition on this node, or fetches it from any other member. Returns whether this
+    /// replica has it now.
     async fn fetch_file(&self, file: FileEntry) -> bool {
+        let archive = self.log().archive();
+        if self.blocking.run(move || archive.link(&file)).await.unwrap_or(false) {
+            return true;
+        }
         let _turn = self.peers().archive_budget().fetches.acquire().await;
         let members = self.members();
         let leader = self.leader();
@@ -374,6 +520,11 @@ impl RaftGroup {
         // Cannot fail, because this struct owns the sender.
         drop(self.leadership().wait_for(|_| self.has_stopped()).await);
     }
+}
+
+/// The files from `offset` on that the replicas keep on their disks.
+fn local_files(manifest: &Manifest, offset: Offset) -> impl Iterator<Item = FileEntry> {
+    manifest.files_from(offset).iter().copied().filter(FileEntry::is_local)
 }
 
 fn is_majority(answers: &[Option<u32>]) -> bool {

@@ -151,7 +151,8 @@ impl LogStore {
             if entry.kind == EntryKind::Batch {
                 entry.record_count = entry.to_batch().map_err(io::Error::other)?.record_count();
             }
-            next_offset = next_offset
+            next_offset = entry
+                .base_offset
                 .checked_add(u64::from(entry.record_count))
                 .ok_or_else(|| io::Error::other("the entry's records exceed the maximum offset"))?;
             last_append_time = last_append_time.max(entry.append_time);
@@ -545,6 +546,8 @@ pub(super) async fn read_entries(
 /// If a leader's entry has another base offset than it would get here: the logs have diverged.
 fn at_offset(entry: LogEntry, next_offset: Offset, last_append_time: Timestamp) -> io::Result<Entry> {
     let LogEntry { entry, is_own, .. } = entry;
+    // An import lets the offsets jump.
+    let next_offset = entry.base_offset_after(next_offset);
     let is_at_end = entry.base_offset == next_offset;
     if is_own {
         // Only batches are checked for an offset.

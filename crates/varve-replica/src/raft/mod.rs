@@ -42,7 +42,7 @@ mod unanswered;
 mod wire;
 mod workarounds;
 
-pub(crate) use archive_files::StableVoters;
+pub(crate) use archive_files::ManifestTurn;
 pub(crate) use commands::{CommandApplier, CommandSnapshot, Responses};
 pub(crate) use group::RaftGroup;
 pub(crate) use proposer::Proposer;

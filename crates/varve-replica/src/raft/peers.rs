@@ -11,6 +11,7 @@ use super::workarounds::elections::ELECTIONS_MAX;
 use super::workarounds::heartbeat_frames::HeartbeatSender;
 use super::workarounds::heartbeat_timer::HeartbeatTimer;
 use crate::erased_arc::ErasedArc;
+use crate::remote_cache::RemoteCache;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError, RwLock, Weak};
@@ -42,6 +43,7 @@ struct Inner {
     leaderships: watch::Sender<u64>,
     clocks: Clocks,
     archive_budget: ArchiveBudget,
+    remote_cache: Arc<RemoteCache>,
     /// The entries that all groups have sent to each other node.
     unanswered: Mutex<BTreeMap<NodeId, UnansweredBytes>>,
 }
@@ -60,6 +62,7 @@ impl Peers {
             leaderships: watch::Sender::new(0),
             clocks: Clocks::new(clock),
             archive_budget: ArchiveBudget::default(),
+            remote_cache: Arc::default(),
             unanswered: Mutex::default(),
         }))
     }
@@ -78,6 +81,22 @@ impl Peers {
 
     pub(crate) fn archive_budget(&self) -> &ArchiveBudget {
         &self.0.archive_budget
+    }
+
+    /// Limits the memory in which this node caches files that are in stores, in bytes. It must exceed the largest batch.
+    /// The default is [`REMOTE_CACHE_BYTES_DEFAULT`](crate::REMOTE_CACHE_BYTES_DEFAULT).
+    pub fn set_remote_cache_bytes(&self, bytes: usize) {
+        self.0.remote_cache.set_capacity(bytes);
+    }
+
+    /// The memory that this cache uses now, including its downloads, in bytes.
+    #[must_use]
+    pub fn remote_cache_bytes(&self) -> usize {
+        self.0.remote_cache.used_bytes()
+    }
+
+    pub(crate) fn remote_cache(&self) -> &Arc<RemoteCache> {
+        &self.0.remote_cache
     }
 
     /// Notifies of every change of a leader in any group of this node.

@@ -602,6 +602,7 @@ fn entry_kind(number: u8) -> Option<EntryKind> {
         EntryKind::Command,
         EntryKind::Trim,
         EntryKind::Archive,
+        EntryKind::Import,
     ];
     kinds.into_iter().find(|kind| *kind as u8 == number)
 }

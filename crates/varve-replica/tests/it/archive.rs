@@ -10,7 +10,7 @@ use tokio::time::{sleep, timeout};
 use varve_env::disk::{CrashMode, Disk, FaultyDisk};
 use varve_env::{Entropy, SeededEntropy};
 use varve_replica::{
-    Compacted, CompactionError, CompactionLimits, CompactionPolicy, Partition, PartitionSettings, ReadError,
+    ArchiveWorkError, Compacted, CompactionLimits, CompactionPolicy, Partition, PartitionSettings, ReadError,
     Start,
 };
 use varve_storage::{PartitionConfig, Retention};
@@ -19,12 +19,12 @@ use varve_types::{
 };
 
 const KEYS: u64 = 40;
-const BATCH_RECORDS: u64 = 8;
+pub(crate) const BATCH_RECORDS: u64 = 8;
 /// Enough batches for three segments.
-const BATCHES: u64 = 24;
+pub(crate) const BATCHES: u64 = 24;
 const VALUE_BYTES: usize = 800;
-const SEGMENT_BYTES: u64 = 64 * 1024;
-const POLICY: CompactionPolicy = CompactionPolicy {
+pub(crate) const SEGMENT_BYTES: u64 = 64 * 1024;
+pub(crate) const POLICY: CompactionPolicy = CompactionPolicy {
     min_lag_ms: 0,
     max_lag_ms: u64::MAX,
     segment_ms: 100,
@@ -38,33 +38,36 @@ fn limits() -> CompactionLimits {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Record {
-    offset: Offset,
-    key: String,
+pub(crate) struct Record {
+    pub(crate) offset: Offset,
+    pub(crate) key: String,
     /// Without its padding. `None` is a deletion.
     value: Option<String>,
-    create_time: Timestamp,
-    append_time: Timestamp,
+    pub(crate) create_time: Timestamp,
+    pub(crate) append_time: Timestamp,
 }
 
 /// A cluster, and all records that were appended to it.
-struct Scenario {
-    cluster: Cluster,
-    model: Vec<Record>,
+pub(crate) struct Scenario {
+    pub(crate) cluster: Cluster,
+    pub(crate) model: Vec<Record>,
+    /// Of the only producer.
+    pub(crate) next_sequence: i32,
     entropy: SeededEntropy,
 }
 
 impl Scenario {
-    async fn new(seed: u64) -> Self {
+    pub(crate) async fn new(seed: u64) -> Self {
         Self {
             cluster: Cluster::with_small_segments(3).await,
             model: Vec::new(),
+            next_sequence: 0,
             entropy: SeededEntropy::new(seed),
         }
     }
 
     /// Three replicas with the same archive and an empty tail.
-    async fn compacted() -> Self {
+    pub(crate) async fn compacted() -> Self {
         let mut scenario = Self::new(1).await;
         scenario.write(BATCHES).await;
         scenario.compact_all().await;
@@ -72,7 +75,7 @@ impl Scenario {
     }
 
     /// Appends batches with random keys, deletions and create times, each at its own append time.
-    async fn write(&mut self, batches: u64) {
+    pub(crate) async fn write(&mut self, batches: u64) {
         for _ in 0..batches {
             let update = |_| (format!("key-{}", self.entropy.below(KEYS)), self.entropy.below(6) == 0);
             self.append((0..BATCH_RECORDS).map(update).collect()).await;
@@ -83,7 +86,8 @@ impl Scenario {
     async fn append(&mut self, updates: Vec<(String, bool)>) {
         self.pass_time(1).await;
         let mut builder = BatchBuilder::new(Compression::None);
-        let sequence = Sequence::new(i32::try_from(self.model.len()).unwrap());
+        let sequence = Sequence::new(self.next_sequence);
+        self.next_sequence += i32::try_from(updates.len()).unwrap();
         builder.producer(ProducerId::new(1), ProducerEpoch::new(0), sequence);
         for (key, is_deletion) in updates {
             let offset = Offset::new(self.model.len() as u64);
@@ -100,14 +104,16 @@ impl Scenario {
     }
 
     /// Advances the wall clocks and the monotonic clock alike.
-    async fn pass_time(&mut self, ms: u64) {
+    pub(crate) async fn pass_time(&mut self, ms: u64) {
         sleep(Duration::from_millis(ms)).await;
         self.cluster.start_ms += i64::try_from(ms).unwrap();
         self.cluster.nodes.values().for_each(|node| node.clock.set(self.cluster.start_ms));
     }
 
     /// Starts a pass on the leader, once all records are cleanable.
-    async fn begin_pass(&mut self) -> (NodeId, JoinHandle<Result<Option<Compacted>, CompactionError>>) {
+    pub(crate) async fn begin_pass(
+        &mut self,
+    ) -> (NodeId, JoinHandle<Result<Option<Compacted>, ArchiveWorkError>>) {
         self.pass_time(POLICY.segment_ms).await;
         let leader = self.cluster.leader().await;
         let partition = self.cluster.partition(leader).clone();
@@ -125,22 +131,22 @@ impl Scenario {
     }
 
     /// Compacts all records, and checks the result on all running nodes.
-    async fn compact_all(&mut self) {
+    pub(crate) async fn compact_all(&mut self) {
         self.pass_time(POLICY.segment_ms).await;
         self.compact_until(self.end()).await;
         self.assert_replicas_have(&self.newest()).await;
     }
 
-    fn end(&self) -> Offset {
+    pub(crate) fn end(&self) -> Offset {
         Offset::new(self.model.len() as u64)
     }
 
     /// The newest record of each key.
-    fn newest(&self) -> Vec<Record> {
+    pub(crate) fn newest(&self) -> Vec<Record> {
         newest_of(&self.model)
     }
 
-    fn followers(&self, leader: NodeId) -> [NodeId; 2] {
+    pub(crate) fn followers(&self, leader: NodeId) -> [NodeId; 2] {
         let others: Vec<NodeId> = self.cluster.nodes.keys().copied().filter(|node| *node != leader).collect();
         others.try_into().unwrap()
     }
@@ -221,12 +227,12 @@ fn newest_of(records: &[Record]) -> Vec<Record> {
     records.iter().filter(|record| newest[&*record.key] == record.offset).cloned().collect()
 }
 
-fn from_offset(records: &[Record], start: Offset) -> Vec<Record> {
+pub(crate) fn from_offset(records: &[Record], start: Offset) -> Vec<Record> {
     records.iter().filter(|record| record.offset >= start).cloned().collect()
 }
 
 /// The records from the log start to the high watermark.
-async fn read_all(partition: &Partition) -> Result<Vec<Record>, ReadError> {
+pub(crate) async fn read_all(partition: &Partition) -> Result<Vec<Record>, ReadError> {
     let progress = partition.progress();
     let mut next = progress.log_start_offset;
     let mut found = Vec::new();
@@ -253,14 +259,14 @@ async fn read_all(partition: &Partition) -> Result<Vec<Record>, ReadError> {
 }
 
 /// All files in the directory of the archive, including unfinished ones.
-fn archive_files(disk: &FaultyDisk) -> Vec<PathBuf> {
+pub(crate) fn archive_files(disk: &FaultyDisk) -> Vec<PathBuf> {
     disk.files()
         .into_iter()
         .filter(|path| path.parent().is_some_and(|dir| dir.ends_with("archive")))
         .collect()
 }
 
-fn tail_bytes(partition: &Partition) -> u64 {
+pub(crate) fn tail_bytes(partition: &Partition) -> u64 {
     let status = partition.status();
     status.size_bytes - status.archive.size_bytes
 }

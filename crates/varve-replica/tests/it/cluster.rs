@@ -16,8 +16,8 @@ use varve_env::disk::{CrashMode, FaultyDisk};
 use varve_env::{Env, ManualClock, SeededEntropy, Spawn, TaskSpawn, WallClock, WorkerHandle};
 use varve_net::PeerLane;
 use varve_replica::{
-    MemoryNetwork, Partition, PartitionSettings, PeerError, PeerNetwork, PeerRequest, PeerResponse, Peers,
-    ProduceError, Produced, RaftSettings, RaftTiming,
+    FileStores, MemoryNetwork, Partition, PartitionSettings, PeerError, PeerNetwork, PeerRequest,
+    PeerResponse, Peers, ProduceError, Produced, RaftSettings, RaftTiming,
 };
 use varve_storage::{PartitionConfig, Retention, Storage, StorageConfig};
 use varve_types::{Batch, NodeId, Offset, PartitionId};
@@ -104,6 +104,7 @@ pub(crate) struct Node {
     /// Keeps the storage open.
     pub(crate) storage: Storage,
     pub(crate) peers: Peers,
+    env: Env,
     stall: Arc<Mutex<()>>,
 }
 
@@ -117,6 +118,9 @@ impl Node {
 /// Nodes that all have a replica of one partition.
 pub(crate) struct Cluster {
     pub(crate) network: MemoryNetwork,
+    id: PartitionId,
+    /// The stores that a newly started replica gets.
+    pub(crate) stores: FileStores,
     /// The time that the clock of a newly started node shows.
     pub(crate) start_ms: i64,
     /// Number of proposals that were checked, on all nodes.
@@ -207,6 +211,8 @@ impl Cluster {
     fn not_started(voters: u64, settings: PartitionSettings) -> Self {
         Self {
             network: MemoryNetwork::new(Arc::new(SeededEntropy::new(7))),
+            id: GROUP,
+            stores: FileStores::default(),
             start_ms: START_MS,
             checked_proposals: Arc::default(),
             nodes: BTreeMap::new(),
@@ -235,6 +241,23 @@ impl Cluster {
         }
         let peers = Peers::new(node, network, Arc::clone(&clock) as _);
         self.network.connect(&peers);
+        let partition = self.join(node, &env, &storage, &peers).await;
+        drop(self.nodes.insert(node, Node { disk, clock, partition, storage, peers, env, stall }));
+    }
+
+    /// Continues with a new, empty partition on the same nodes. Returns the replicas of the former one, which run on.
+    pub(crate) async fn replace_partition(&mut self) -> Vec<Partition> {
+        self.id = PartitionId::new(self.id.get() + 1);
+        let former = self.nodes.values().map(|node| node.partition.clone()).collect();
+        for id in self.initial_voters.clone() {
+            let node = &self.nodes[&id];
+            let partition = self.join(id, &node.env, &node.storage, &node.peers).await;
+            self.nodes.get_mut(&id).unwrap().partition = partition;
+        }
+        former
+    }
+
+    async fn join(&self, node: NodeId, env: &Env, storage: &Storage, peers: &Peers) -> Partition {
         let group = RaftSettings {
             timing: self.timing,
             voters: self.initial_voters.clone(),
@@ -242,9 +265,10 @@ impl Cluster {
             sole_voter: self.sole_voter == Some(node),
             ..RaftSettings::default()
         };
-        let partition = Partition::join(&env, &storage, GROUP, &peers, self.settings.clone(), &group);
+        let partition = Partition::join(env, storage, self.id, peers, self.settings.clone(), &group);
         let partition = within(partition).await.unwrap();
-        drop(self.nodes.insert(node, Node { disk, clock, partition, storage, peers, stall }));
+        partition.set_stores(self.stores.clone());
+        partition
     }
 
     /// Cuts a node's power, which loses all unsynced data. Returns its disk.

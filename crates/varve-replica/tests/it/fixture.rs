@@ -160,7 +160,7 @@ pub(crate) struct ReadBatches {
 }
 
 pub(crate) trait ReadAnySize {
-    /// Like [`Partition::read_within`], but also reads a first batch of more than `max_bytes`.
+    /// Like [`Partition::read_within`], but also reads a first batch of more than `max_bytes`, and waits for stores.
     async fn read(
         &self,
         from: Offset,
@@ -177,7 +177,7 @@ impl ReadAnySize for Partition {
         mut max_bytes: usize,
     ) -> Result<ReadBatches, ReadError> {
         loop {
-            match self.read_within(from, until, max_bytes).await? {
+            match self.load_and_repeat(|| self.read_within(from, until, max_bytes)).await? {
                 BoundedRead::Batches(batches) => return Ok(ReadBatches { batches }),
                 BoundedRead::TooLarge { bytes, .. } => max_bytes = bytes,
             }

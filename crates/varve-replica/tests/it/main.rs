@@ -17,5 +17,6 @@ mod many_groups;
 mod producers;
 mod reading;
 mod retention;
+mod transfer;
 mod wire;
 mod writing;

@@ -17,10 +17,10 @@ use varve_broker::error::invalid;
 use varve_broker::replicas::FollowerLag;
 use varve_broker::topics::{NewTopic, Topic, TopicChange};
 use varve_broker::{
-    ArchiveSummary, Broker, ClusterHealth, NodeReport, PartitionDescription, Principal, Shutdown,
+    Broker, ClusterHealth, NodeReport, PartitionDescription, Principal, ReplicaSize, Shutdown,
     UnopenedReplica,
 };
-use varve_controller::{CleanupPolicy, DirtyRatio, FeatureLevel, SettingsChange, TopicSettings};
+use varve_controller::{CleanupPolicy, DirtyRatio, FeatureLevel, Origin, SettingsChange, TopicSettings};
 use varve_storage::{SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN};
 use varve_tls::cert::CommonName;
 use varve_types::{ApiError, NodeId, Offset, RECORD_BYTES_SETTING_MAX, Reason, TopicName};
@@ -194,13 +194,18 @@ impl ClusterService for ClusterApi {
             // The token is the last name of the page before, so that topics may be created and deleted in between.
             let (page, has_more) = self.broker.list_topics(&ctx, &request.page_token, size).await;
             let last = page.last().filter(|_| has_more).map(|topic| topic.name.to_string());
-            let topics = page.iter().map(|topic| v1::TopicSummary {
-                name: topic.name.to_string(),
-                partitions: topic.partition_count(),
-                replication_factor: topic.definition.replication_factor,
-                id: topic.id.to_string(),
-            });
-            Ok(v1::ListTopicsResponse { topics: topics.collect(), next_page_token: last.unwrap_or_default() })
+            let mut topics = Vec::new();
+            for topic in &page {
+                topics.push(v1::TopicSummary {
+                    name: topic.name.to_string(),
+                    partitions: topic.partition_count(),
+                    replication_factor: topic.definition.replication_factor,
+                    id: topic.id.to_string(),
+                    origin: self.broker.visible_origin(&ctx, topic).await.map(origin_to_proto),
+                    incomplete: topic.definition.is_incomplete,
+                });
+            }
+            Ok(v1::ListTopicsResponse { topics, next_page_token: last.unwrap_or_default() })
         })
         .await
     }
@@ -216,11 +221,21 @@ impl ClusterService for ClusterApi {
                 true => topics.get_or_create(&ctx, &request.name).await?,
                 false => topics.get_any(&request.name).await?,
             };
-            let partitions = match ctx.may_forward {
-                true => self.broker.describe_with_reports(&topic).await,
-                false => self.broker.describe(&topic),
+            if !ctx.may_forward {
+                let topic = describe(&topic, self.broker.describe(&topic));
+                return Ok(v1::DescribeTopicResponse { topic: Some(topic) });
+            }
+            let (partitions, lineage) = tokio::join!(
+                self.broker.describe_with_reports(&topic),
+                self.broker.describe_lineage(&ctx, &topic)
+            );
+            let topic = v1::Topic {
+                origin: lineage.origin.map(origin_to_proto),
+                branches: lineage.branches.iter().map(ToString::to_string).collect(),
+                shared_bytes: lineage.shared_bytes,
+                ..describe(&topic, partitions)
             };
-            Ok(v1::DescribeTopicResponse { topic: Some(describe(&topic, partitions)) })
+            Ok(v1::DescribeTopicResponse { topic: Some(topic) })
         })
         .await
     }
@@ -242,6 +257,9 @@ impl ClusterService for ClusterApi {
                 delete_retention_ms: settings.delete_retention_ms.map(Some),
                 segment_ms: settings.segment_ms.map(Some),
                 min_cleanable_dirty_ratio: settings.min_cleanable_dirty_ratio.map(Some),
+                remote_storage: settings.remote_storage.map(Some),
+                local_retention_ms: settings.local_retention_ms.map(Some),
+                local_retention_bytes: settings.local_retention_bytes.map(Some),
                 without_effect: BTreeMap::new(),
             };
             for setting in &request.reset_settings {
@@ -256,6 +274,9 @@ impl ClusterService for ClusterApi {
                     "delete_retention_ms" => settings.delete_retention_ms = Some(None),
                     "segment_ms" => settings.segment_ms = Some(None),
                     "min_cleanable_dirty_ratio" => settings.min_cleanable_dirty_ratio = Some(None),
+                    "remote_storage" => settings.remote_storage = Some(None),
+                    "local_retention_ms" => settings.local_retention_ms = Some(None),
+                    "local_retention_bytes" => settings.local_retention_bytes = Some(None),
                     _ => return Err(invalid("reset_settings", format!("there is no setting {setting:?}"))),
                 }
             }
@@ -420,6 +441,9 @@ fn topic_settings(settings: Option<v1::TopicSettings>) -> Result<TopicSettings, 
         delete_retention_ms: settings.delete_retention_ms,
         segment_ms: settings.segment_ms,
         min_cleanable_dirty_ratio: settings.min_cleanable_dirty_ratio.map(dirty_ratio).transpose()?,
+        remote_storage: settings.remote_storage,
+        local_retention_ms: settings.local_retention_ms,
+        local_retention_bytes: settings.local_retention_bytes,
         without_effect: BTreeMap::new(),
     })
 }
@@ -433,7 +457,7 @@ fn cleanup_policy_to_proto(policy: CleanupPolicy) -> i32 {
     policy.into()
 }
 
-fn describe(topic: &Topic, partitions: Vec<PartitionDescription>) -> v1::Topic {
+pub(super) fn describe(topic: &Topic, partitions: Vec<PartitionDescription>) -> v1::Topic {
     let own = &topic.definition.settings;
     let settings = v1::TopicSettings {
         retention_bytes: own.retention_bytes,
@@ -446,6 +470,9 @@ fn describe(topic: &Topic, partitions: Vec<PartitionDescription>) -> v1::Topic {
         delete_retention_ms: own.delete_retention_ms,
         segment_ms: own.segment_ms,
         min_cleanable_dirty_ratio: own.min_cleanable_dirty_ratio.map(DirtyRatio::get),
+        remote_storage: own.remote_storage,
+        local_retention_ms: own.local_retention_ms,
+        local_retention_bytes: own.local_retention_bytes,
     };
     let effective = topic.settings;
     let effective_settings = v1::TopicSettings {
@@ -459,13 +486,20 @@ fn describe(topic: &Topic, partitions: Vec<PartitionDescription>) -> v1::Topic {
         delete_retention_ms: Some(effective.compaction.delete_retention_ms),
         segment_ms: Some(effective.compaction.segment_ms),
         min_cleanable_dirty_ratio: Some(effective.compaction.dirty_ratio),
+        remote_storage: Some(effective.remote_storage),
+        local_retention_ms: Some(effective.local_retention_ms),
+        local_retention_bytes: Some(effective.local_retention_bytes),
     };
-    let archive = |archive: ArchiveSummary| {
-        (effective.compacts() || archive.size_bytes > 0).then(|| v1::PartitionArchive {
+    let archive = |ReplicaSize { archive, log_start_offset, .. }| {
+        let has_files = archive.size_bytes > 0 || archive.remote_bytes > 0 || archive.restoring_bytes > 0;
+        (effective.compacts() || effective.remote_storage || has_files).then(|| v1::PartitionArchive {
             size_bytes: archive.size_bytes,
             missing_files: u32::try_from(archive.missing_files).unwrap_or(u32::MAX),
             dirty_bytes: archive.dirty_bytes,
             pass_percent: archive.pass_percent,
+            remote_bytes: archive.remote_bytes,
+            restoring_bytes: archive.restoring_bytes,
+            compacted: archive.clean_end > log_start_offset,
         })
     };
     let ids = |nodes: Vec<NodeId>| nodes.into_iter().map(NodeId::get).collect();
@@ -480,7 +514,7 @@ fn describe(topic: &Topic, partitions: Vec<PartitionDescription>) -> v1::Topic {
         high_watermark: partition.size.map(|(_, size)| size.high_watermark.get()),
         size_bytes: partition.size.map(|(_, size)| size.size_bytes),
         seen_by: partition.size.map(|(node, _)| node.get()),
-        archive: partition.size.and_then(|(_, size)| archive(size.archive)),
+        archive: partition.size.and_then(|(_, size)| archive(size)),
     };
     v1::Topic {
         name: topic.name.to_string(),
@@ -490,6 +524,21 @@ fn describe(topic: &Topic, partitions: Vec<PartitionDescription>) -> v1::Topic {
         create_time: Some(to_proto_time(topic.definition.created_ms)),
         effective_settings: Some(effective_settings),
         id: topic.id.to_string(),
+        origin: None,
+        incomplete: topic.definition.is_incomplete,
+        branches: Vec::new(),
+        shared_bytes: None,
+    }
+}
+
+pub(super) fn origin_to_proto(origin: Origin) -> v1::TopicOrigin {
+    match origin {
+        Origin::Branch { source, at, .. } => {
+            v1::TopicOrigin { topic: source, until_time: at.map(to_proto_time), ..Default::default() }
+        }
+        Origin::Backup { store, backup, topic, at } => {
+            v1::TopicOrigin { topic, store, backup, until_time: at.map(to_proto_time) }
+        }
     }
 }
 

@@ -1,6 +1,6 @@
 //! The gRPC front end: decodes requests, calls the broker, and encodes the results.
 //!
-//! - `log`, `cluster`, `group`, `debug`, `health`, `reflection`: the services. `book`: the service of the book
+//! - `log`, `cluster`, `group`, `backup`, `debug`, `health`, `reflection`: the services. `book`: the service of the book
 //!   *Distributed Services with Go*. `produce`: the produce requests of `log` and `book`.
 //! - `convert`: messages from and to the types of the broker.
 //! - `services`: finds the service of a request. `gate`: answers while the node starts, and if a request is for another
@@ -14,6 +14,7 @@
 //! an RPC without a handler.
 
 mod admission;
+mod backup;
 mod book;
 mod client;
 mod cluster;
@@ -39,6 +40,7 @@ use std::sync::Arc;
 
 use varve_api::limits::MESSAGE_BYTES_MAX;
 use varve_api::log_v1::log_server::LogServer;
+use varve_api::v1::backup_service_server::BackupServiceServer;
 use varve_api::v1::cluster_service_server::ClusterServiceServer;
 use varve_api::v1::debug_service_server::DebugServiceServer;
 use varve_api::v1::group_service_server::GroupServiceServer;
@@ -78,6 +80,7 @@ pub(crate) fn services(
 ) -> Services {
     let log = LogServiceServer::new(log::LogApi { broker: Arc::clone(broker), metrics: metrics.clone() });
     let cluster = ClusterServiceServer::new(cluster::ClusterApi { broker: Arc::clone(broker), recovery });
+    let backup = BackupServiceServer::new(backup::BackupApi { broker: Arc::clone(broker) });
     let book = LogServer::new(book::BookApi { broker: Arc::clone(broker), metrics: metrics.clone() });
     let group = GroupServiceServer::new(group::GroupApi { broker: Arc::clone(broker) });
     let book = book::BookService(book.max_decoding_message_size(MESSAGE_BYTES_MAX));
@@ -96,6 +99,7 @@ pub(crate) fn services(
             responses,
             GROUP_REQUEST_BYTES_MAX,
         ))
+        .with(Admission::new(backup, budget, responses, REQUEST_BYTES_MAX))
         .with(DebugServiceServer::new(debug).max_decoding_message_size(REQUEST_BYTES_MAX))
         .with(Admission::new(book, budget, responses, REQUEST_BYTES_MAX))
 }

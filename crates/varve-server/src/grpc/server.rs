@@ -75,7 +75,8 @@ impl GrpcServer {
     }
 
     /// Serves a connection in a task of its own. At the age `age_max` it accepts no more requests, so that the client
-    /// connects again, and [`CONNECTION_AGE_GRACE`] later it ends, even if it still has streams.
+    /// connects again, and [`CONNECTION_AGE_GRACE`] later it ends, even if it still has streams. Only a call such as a
+    /// backup, which can take hours, delays that.
     ///
     /// While the node stops, a new connection only serves probes and metrics, and gRPC requests are refused. If it were
     /// closed instead, the client would not know whether its first request was executed.
@@ -94,11 +95,13 @@ impl GrpcServer {
         let is_stopping = self.stop.is_cancelled();
         // Each poll takes a lock of the token, which connections should not share.
         let close = Arc::new(self.stop.child_token());
+        let long_calls = TaskTracker::new();
         let info = ConnectInfo {
             caller,
             expiry: at_age(STREAM_MOVE_DELAY),
             opened_while_stopping: is_stopping,
             close: Arc::clone(&close),
+            long_calls: long_calls.clone(),
         };
         let service = service_fn(move |request: Request<Incoming>| {
             let mut request = request.map(Body::new);
@@ -130,9 +133,19 @@ impl GrpcServer {
             };
             // Sends GOAWAY. Requests in progress continue.
             connection.as_mut().graceful_shutdown();
+            let ended = async {
+                end.passed().await;
+                long_calls.close();
+                if !long_calls.is_empty() {
+                    close.run_until_cancelled(long_calls.wait()).await;
+                    // The client has yet to receive the results.
+                    tokio::time::sleep(UNREAD_GRACE).await;
+                }
+            };
             tokio::select! {
+                biased;
+                () = ended => {}
                 _ = connection => {}
-                () = end.passed() => {}
             }
         };
         drop(varve_env::spawn_task(self.connections.track_future(serving)));

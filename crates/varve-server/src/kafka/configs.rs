@@ -6,7 +6,7 @@ use varve_authz::{Action, Object};
 use varve_broker::Broker;
 use varve_broker::groups::{CLASSIC_SESSION_TIMEOUT_MS, OFFSET_METADATA_BYTES_MAX};
 use varve_broker::topics::{TopicChange, TopicDefaults};
-use varve_controller::{CleanupPolicy, DirtyRatio, GROUP_SHARDS, SettingsChange, TopicSettings};
+use varve_controller::{CleanupPolicy, DirtyRatio, GROUP_SHARDS, Metadata, SettingsChange, TopicSettings};
 use varve_kafka::{
     AlterConfigsRequest, AlterConfigsResource, AlterConfigsResourceResponse, AlterConfigsResponse,
     AlterableConfig, ConfigResource, CreatableTopicConfigs, DescribeAclsRequest, DescribeAclsResponse,
@@ -64,12 +64,18 @@ const MAX_COMPACTION_LAG_MS: &str = "max.compaction.lag.ms";
 const MIN_CLEANABLE_DIRTY_RATIO: &str = "min.cleanable.dirty.ratio";
 const DELETE_RETENTION_MS: &str = "delete.retention.ms";
 const SEGMENT_MS: &str = "segment.ms";
+const REMOTE_STORAGE_ENABLE: &str = "remote.storage.enable";
+const LOCAL_RETENTION_BYTES: &str = "local.retention.bytes";
+const LOCAL_RETENTION_MS: &str = "local.retention.ms";
+
+/// The value of a local retention that stands for the default.
+const LOCAL_RETENTION_DEFAULT: i64 = -2;
 
 /// How many replicas have to store a batch before it is acknowledged. In Varve it is always a majority.
 const MIN_INSYNC_REPLICAS: &str = "min.insync.replicas";
 
 /// Kafka's other settings of topics, with their defaults. They are kept and returned, but have no effect.
-const WITHOUT_EFFECT: [(&str, Kind, &str); 26] = [
+const WITHOUT_EFFECT: [(&str, Kind, &str); 24] = [
     ("compression.gzip.level", Kind::Number, "-1"),
     ("compression.lz4.level", Kind::Number, "9"),
     ("compression.type", Kind::Text, "producer"),
@@ -81,8 +87,6 @@ const WITHOUT_EFFECT: [(&str, Kind, &str); 26] = [
     ("follower.replication.throttled.replicas", Kind::List, ""),
     ("index.interval.bytes", Kind::Number, "4096"),
     ("leader.replication.throttled.replicas", Kind::List, ""),
-    ("local.retention.bytes", Kind::Number, "-2"),
-    ("local.retention.ms", Kind::Number, "-2"),
     ("max.decompressed.message.bytes", Kind::Number, "2147483639"),
     ("message.downconversion.enable", Kind::Boolean, "true"),
     ("message.format.version", Kind::Text, "3.0-IV1"),
@@ -99,20 +103,22 @@ const WITHOUT_EFFECT: [(&str, Kind, &str); 26] = [
 ];
 
 /// Settings whose only possible value describes what Varve does.
-const FIXED: [(&str, Kind, &str); 3] = [
+const FIXED: [(&str, Kind, &str); 2] = [
     ("message.timestamp.type", Kind::Text, "CreateTime"),
-    ("remote.storage.enable", Kind::Boolean, "false"),
     ("unclean.leader.election.enable", Kind::Boolean, "false"),
 ];
 
 /// The settings that [`TopicSettings`] has fields for, with the names of the server's defaults for them.
-const WITH_EFFECT: [(&str, Kind, &str); 10] = [
+const WITH_EFFECT: [(&str, Kind, &str); 13] = [
     (CLEANUP_POLICY, Kind::List, "log.cleanup.policy"),
     (DELETE_RETENTION_MS, Kind::Number, "log.cleaner.delete.retention.ms"),
+    (LOCAL_RETENTION_BYTES, Kind::Number, "log.local.retention.bytes"),
+    (LOCAL_RETENTION_MS, Kind::Number, "log.local.retention.ms"),
     (MAX_COMPACTION_LAG_MS, Kind::Number, "log.cleaner.max.compaction.lag.ms"),
     (MAX_MESSAGE_BYTES, Kind::Number, "message.max.bytes"),
     (MIN_CLEANABLE_DIRTY_RATIO, Kind::Decimal, "log.cleaner.min.cleanable.ratio"),
     (MIN_COMPACTION_LAG_MS, Kind::Number, "log.cleaner.min.compaction.lag.ms"),
+    (REMOTE_STORAGE_ENABLE, Kind::Boolean, "remote.log.storage.system.enable"),
     (RETENTION_BYTES, Kind::Number, "log.retention.bytes"),
     (RETENTION_MS, Kind::Number, "log.retention.ms"),
     (SEGMENT_BYTES, Kind::Number, "log.segment.bytes"),
@@ -177,14 +183,17 @@ pub(super) fn set(
     Ok(())
 }
 
-/// Applies a change to the settings of a topic, and checks that they do not contradict each other. The metadata check
+/// Applies a change to the settings of a topic, and checks that the cluster allows the result. The metadata check
 /// that too, but not for requests that only validate.
 pub(super) fn changed(
+    metadata: &Metadata,
     mut settings: TopicSettings,
     change: &SettingsChange,
 ) -> Result<TopicSettings, KafkaError> {
     settings.change(change);
-    settings.check().map_err(|error| KafkaError::new(ErrorCode::INVALID_CONFIG, error.to_string()))?;
+    metadata
+        .check_settings(&settings)
+        .map_err(|error| KafkaError::new(ErrorCode::INVALID_CONFIG, error.to_string()))?;
     Ok(settings)
 }
 
@@ -197,6 +206,10 @@ fn set_field(change: &mut SettingsChange, name: &str, value: Option<&str>) -> Re
     let number = |text: &str| text.trim().parse::<i64>().map_err(|_| invalid_value(name, "a whole number"));
     // In Kafka, -1 keeps everything, and 0 keeps nothing. In Varve, 0 keeps everything, and 1 is the smallest limit.
     let retention = |text| number(text).map(|limit| u64::try_from(limit).map_or(0, |limit| limit.max(1)));
+    let local_retention = || match value {
+        Some(text) if number(text)? != LOCAL_RETENTION_DEFAULT => retention(text).map(Some),
+        _ => Ok(None),
+    };
     // Topics that are copied from Kafka may have other sizes than Varve allows.
     let size = |text, min, max| {
         let bytes = u64::try_from(number(text)?).map_err(|_| invalid_value(name, "at least 0"))?;
@@ -229,6 +242,14 @@ fn set_field(change: &mut SettingsChange, name: &str, value: Option<&str>) -> Re
         MAX_COMPACTION_LAG_MS => change.max_compaction_lag_ms = Some(time(1)?),
         DELETE_RETENTION_MS => change.delete_retention_ms = Some(time(0)?),
         SEGMENT_MS => change.segment_ms = Some(time(1)?),
+        REMOTE_STORAGE_ENABLE => {
+            let parse = |text: &str| text.trim().to_ascii_lowercase().parse();
+            let is_enabled =
+                value.map(parse).transpose().map_err(|_| invalid_value(name, "true or false"))?;
+            change.remote_storage = Some(is_enabled);
+        }
+        LOCAL_RETENTION_BYTES => change.local_retention_bytes = Some(local_retention()?),
+        LOCAL_RETENTION_MS => change.local_retention_ms = Some(local_retention()?),
         MIN_CLEANABLE_DIRTY_RATIO => {
             let invalid = || invalid_value(name, "a number from 0 to 1");
             let ratio =
@@ -254,6 +275,9 @@ fn field_text(settings: &TopicSettings, name: &str) -> Option<String> {
         MAX_COMPACTION_LAG_MS => settings.max_compaction_lag_ms.map(time),
         DELETE_RETENTION_MS => settings.delete_retention_ms.map(time),
         SEGMENT_MS => settings.segment_ms.map(time),
+        REMOTE_STORAGE_ENABLE => settings.remote_storage.map(|is_enabled| is_enabled.to_string()),
+        LOCAL_RETENTION_BYTES => settings.local_retention_bytes.map(retention),
+        LOCAL_RETENTION_MS => settings.local_retention_ms.map(retention),
         MIN_CLEANABLE_DIRTY_RATIO => settings.min_cleanable_dirty_ratio.map(|ratio| ratio.get().to_string()),
         _ => None,
     }
@@ -315,9 +339,12 @@ fn server_default(name: &'static str, kind: Kind, defaults: &TopicDefaults) -> E
             min_cleanable_dirty_ratio: DirtyRatio::new(compaction.dirty_ratio),
             delete_retention_ms: Some(compaction.delete_retention_ms),
             segment_ms: Some(compaction.segment_ms),
+            remote_storage: Some(false),
+            local_retention_ms: None,
+            local_retention_bytes: None,
             without_effect: BTreeMap::new(),
         };
-        field_text(&settings, name).unwrap_or_default()
+        field_text(&settings, name).unwrap_or_else(|| LOCAL_RETENTION_DEFAULT.to_string())
     };
     let TopicDefaults { retention_bytes, retention_ms, segment_bytes, record_bytes_max, .. } = *defaults;
     let value = text(retention_bytes, retention_ms, segment_bytes, record_bytes_max);
@@ -378,7 +405,13 @@ fn server_entries(broker: &Broker) -> Vec<Entry> {
         Entry::default("unclean.leader.election.enable", Boolean, false),
     ];
     for (name, kind, server_name) in WITH_EFFECT {
-        entries.push(Entry { name: server_name, ..server_default(name, kind, defaults) });
+        entries.push(match name {
+            // For a server, it says whether topics can have remote storage.
+            REMOTE_STORAGE_ENABLE if broker.view.state().store().is_some() => {
+                Entry::configured(server_name, kind, true)
+            }
+            _ => Entry { name: server_name, ..server_default(name, kind, defaults) },
+        });
     }
     if let Some(server) = broker.servers.current().servers.iter().find(|server| server.id == this) {
         entries.push(match server.rack.as_str() {
@@ -621,7 +654,7 @@ async fn try_alter(
     for (setting, value) in values(present)? {
         set(&mut settings, &setting, value.as_deref(), replication_factor)?;
     }
-    changed(topic.definition.settings.clone(), &settings)?;
+    changed(&call.broker().view.state(), topic.definition.settings.clone(), &settings)?;
     if !validate_only && settings != SettingsChange::default() {
         let change = TopicChange { settings, ..TopicChange::default() };
         call.broker().topics.alter(topic.name.clone(), change).await?;
@@ -695,7 +728,9 @@ mod tests {
         for (name, value) in settings {
             set(&mut change, name, Some(value), 3).map_err(|error| error.code)?;
         }
-        changed(TopicSettings::default(), &change).map_err(|error| error.code)
+        let mut metadata = Metadata::default();
+        metadata.apply(&varve_controller::Command::SetStore { url: Some("s3://bucket".to_owned()) }).unwrap();
+        changed(&metadata, TopicSettings::default(), &change).map_err(|error| error.code)
     }
 
     #[test]
@@ -726,6 +761,17 @@ mod tests {
     }
 
     #[test]
+    fn local_retention_is_the_default_for_minus_two_and_unlimited_for_minus_one() {
+        let enabled = (REMOTE_STORAGE_ENABLE, "true");
+        let settings = with(&[enabled, (LOCAL_RETENTION_MS, "-2"), (LOCAL_RETENTION_BYTES, "-1")]).unwrap();
+        assert!(settings.has_remote_storage());
+        assert_eq!((settings.local_retention_ms, settings.local_retention_bytes), (None, Some(0)));
+        assert_eq!(with(&[(LOCAL_RETENTION_MS, "0")]).unwrap().local_retention_ms, Some(1));
+        assert_eq!(with(&[enabled, (CLEANUP_POLICY, "compact")]), Err(ErrorCode::INVALID_CONFIG));
+        assert_eq!(with(&[(REMOTE_STORAGE_ENABLE, "yes")]), Err(ErrorCode::INVALID_CONFIG));
+    }
+
+    #[test]
     fn sizes_are_reduced_to_the_greatest_that_varve_allows() {
         let settings = with(&[(MAX_MESSAGE_BYTES, "10485760"), (SEGMENT_BYTES, "2147483647")]).unwrap();
         assert_eq!(settings.record_bytes_max, Some(RECORD_BYTES_SETTING_MAX as u64));
@@ -750,6 +796,9 @@ mod tests {
             (RETENTION_BYTES, "1", "0"),
             (RETENTION_BYTES, "0", "1"),
             (RETENTION_MS, "-1", "0"),
+            (LOCAL_RETENTION_MS, "5000", "-2"),
+            (LOCAL_RETENTION_BYTES, "-2", "-1"),
+            (REMOTE_STORAGE_ENABLE, "false", "True"),
             (MIN_CLEANABLE_DIRTY_RATIO, "0.3", "0.50"),
             (SEGMENT_BYTES, "1048576", "2147483647"),
             (MAX_MESSAGE_BYTES, "20000000", "10485760"),

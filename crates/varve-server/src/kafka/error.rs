@@ -72,7 +72,11 @@ fn code_of_reason(reason: Reason) -> ErrorCode {
         Reason::MemberReplaced => ErrorCode::FENCED_INSTANCE_ID,
         Reason::UserNotFound => ErrorCode::RESOURCE_NOT_FOUND,
         Reason::ChangeRefused | Reason::Quota => ErrorCode::POLICY_VIOLATION,
-        Reason::DiskFull | Reason::DataLoss | Reason::StorageStopped => ErrorCode::KAFKA_STORAGE_ERROR,
+        Reason::DiskFull
+        | Reason::DataLoss
+        | Reason::StorageStopped
+        | Reason::StoreUnavailable
+        | Reason::StoreRejected => ErrorCode::KAFKA_STORAGE_ERROR,
         Reason::Unimplemented | Reason::VersionTooOld => ErrorCode::UNSUPPORTED_VERSION,
         // Internal errors, and reasons of later versions.
         _ => ErrorCode::UNKNOWN_SERVER_ERROR,

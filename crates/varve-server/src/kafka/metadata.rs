@@ -111,7 +111,7 @@ pub(super) async fn describe_topics(call: Call, request: MetadataRequest) -> Met
         // All of them. Version 0 asks with an empty list.
         _ => {
             let (topics, _) = call.broker().list_topics(&call.ctx, "", usize::MAX).await;
-            topics.into_iter().map(Ok).collect()
+            topics.into_iter().filter(|topic| topic.definition.serves_clients()).map(Ok).collect()
         }
     };
     let topics = describe_found(&call, found, request.include_topic_authorized_operations).await;

@@ -26,7 +26,7 @@ impl TopicIds {
         let all = topics.all();
         let mut index = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if !Arc::ptr_eq(&index.topics, &all) {
-            let public = all.values().filter(|topic| !topic.definition.is_internal());
+            let public = all.values().filter(|topic| topic.definition.serves_clients());
             index.by_id = public.map(|topic| (topic.id, Arc::clone(topic))).collect();
             index.topics = all;
         }

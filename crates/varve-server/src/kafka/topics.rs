@@ -62,7 +62,7 @@ async fn create_topic(
     for CreatableTopicConfig { name, value } in configs {
         configs::set(&mut change, &name, value.as_deref(), replicas)?;
     }
-    let settings = configs::changed(TopicSettings::default(), &change)?;
+    let settings = configs::changed(&call.broker().view.state(), TopicSettings::default(), &change)?;
     let name = TopicName::new(&name).map_err(ApiError::from)?;
     let new = NewTopic { name: name.clone(), partitions, replication_factor, settings };
     if validate_only {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 use varve_broker::ReceiveLimit;
 use varve_net::Connection;
 use varve_tls::cert::subject_of;
@@ -47,6 +48,8 @@ pub(crate) struct ConnectInfo {
     pub(crate) opened_while_stopping: bool,
     /// Ends the connection when it is cancelled. Other requests have a moment to complete.
     pub(crate) close: Arc<CancellationToken>,
+    /// Calls such as backups, which keep the connection open beyond its maximum age.
+    pub(crate) long_calls: TaskTracker,
 }
 
 impl ConnectInfo {

@@ -132,6 +132,7 @@ pub(crate) fn register_broker(telemetry: &Telemetry, broker: &Arc<Broker>, topic
     register_topics(telemetry, topics, topics_max);
     register_partitions(telemetry, view, topics);
     register_compaction(telemetry, broker, topics_max);
+    register_stores(telemetry, broker);
     let open_streams = streams.clone();
     telemetry.observe(&c::STREAMS_OPEN, move |report| {
         report(open_streams.producing() as f64, &[KeyValue::new("kind", "produce")]);
@@ -313,6 +314,28 @@ fn register_compaction(telemetry: &Telemetry, broker: &Broker, topics_max: usize
         if let Some((progress, labels)) = running_pass(&topics, this) {
             report(progress, &labels);
         }
+    });
+}
+
+fn register_stores(telemetry: &Telemetry, broker: &Broker) {
+    let stores = broker.stores.clone();
+    telemetry.observe(&c::STORE_UP, move |report| {
+        report_known(report, stores.is_up().map(|is_up| f64::from(u8::from(is_up))));
+    });
+    let observe = |metric: &Metric, value: fn(&ArchiveStatus) -> u64| {
+        let topics = broker.topics.clone();
+        telemetry.observe(metric, move |report| report(topics.sum_of_led(value) as f64, &[]));
+    };
+    observe(&c::STORE_SIZE, |archive| archive.remote_bytes);
+    observe(&c::RESTORE_REMAINING, |archive| archive.restoring_bytes);
+    let cache_bytes = broker.remote_cache_bytes();
+    telemetry.observe(&c::STORE_CACHE_SIZE, move |report| report(cache_bytes() as f64, &[]));
+    let view = broker.view.clone();
+    telemetry.observe(&c::BACKUP_LAST_START, move |report| {
+        report_known(
+            report,
+            view.state().last_backup().map(|backup| backup.started_ms.get() as f64 / 1000.0),
+        );
     });
 }
 

@@ -426,8 +426,13 @@ mod tests {
         let identified = Caller::Client { subject: "alice".into(), addr };
         for (caller, spans) in [(unidentified, 0), (identified, 1)] {
             let expiry = ConnectionExpiry::default();
-            let connection =
-                ConnectInfo { caller, expiry, opened_while_stopping: false, close: Arc::default() };
+            let connection = ConnectInfo {
+                caller,
+                expiry,
+                opened_while_stopping: false,
+                close: Arc::default(),
+                long_calls: Default::default(),
+            };
             let trace = TraceContext::new(7, 9).unwrap().to_traceparent();
             let request = Request::post("/varve.v1.LogService/Produce").header(TraceContext::NAME, trace);
             let request = request.extension(connection).body(Body::empty()).unwrap();

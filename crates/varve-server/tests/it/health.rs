@@ -167,6 +167,7 @@ async fn reflection_lists_the_services() {
         "grpc.health.v1.Health",
         "grpc.reflection.v1.ServerReflection",
         "log.v1.Log",
+        "varve.v1.BackupService",
         "varve.v1.ClusterService",
         "varve.v1.DebugService",
         "varve.v1.GroupService",

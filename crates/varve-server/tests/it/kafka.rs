@@ -3,6 +3,7 @@
 mod consumers;
 mod groups;
 mod producers;
+mod remote_reads;
 mod topics;
 
 use std::net::SocketAddr;

@@ -2,8 +2,10 @@
 
 #![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
+mod backup;
 mod book;
 mod bounded;
+mod branch;
 mod certificates;
 mod cluster;
 mod cluster_health;
@@ -26,8 +28,10 @@ mod membership;
 mod peers;
 mod produce;
 mod produce_stream;
+mod remote;
 mod repair;
 mod replace;
+mod restore;
 mod rpc_table;
 mod security;
 mod stale;

@@ -19,6 +19,7 @@ use varve_api::v1;
 use varve_api::v1::cluster_service_client::ClusterServiceClient;
 use varve_api::v1::log_service_client::LogServiceClient;
 use varve_env::disk::{CrashMode, FaultyDisk};
+use varve_env::store::MemoryStores;
 use varve_env::telemetry::Telemetry;
 use varve_env::{Env, ManualClock};
 use varve_gossip::{MemoryNetwork, Tags};
@@ -45,6 +46,8 @@ pub(crate) const STABLE_LEADERS: RaftTiming = RaftTiming { heartbeat_ms: 200, el
 pub(crate) struct TestCluster {
     pub(crate) gossip: MemoryNetwork,
     pub(crate) switchboard: Switchboard,
+    /// The object stores of all nodes.
+    pub(crate) stores: MemoryStores,
     pub(crate) members: BTreeMap<usize, Member>,
     pub(crate) disks: BTreeMap<usize, FaultyDisk>,
     /// The parent of the data directories, and the number of disks that each node has lost.
@@ -53,7 +56,8 @@ pub(crate) struct TestCluster {
     pub(crate) clocks: BTreeMap<usize, Arc<ManualClock>>,
     /// The telemetry of nodes whose metrics the test reads.
     telemetry: BTreeMap<usize, (Exporter, Telemetry)>,
-    adjust: fn(&mut NodeConfig),
+    /// Changes the settings of each node that is started.
+    pub(crate) adjust: fn(&mut NodeConfig),
 }
 
 pub(crate) struct Member {
@@ -77,6 +81,15 @@ impl TestCluster {
     /// The same, with changed settings.
     pub(crate) async fn start_with(count: usize, adjust: fn(&mut NodeConfig)) -> Self {
         Self::on(None, adjust).begin(count).await
+    }
+
+    /// The same, with the object stores of another cluster.
+    pub(crate) async fn start_with_stores(
+        count: usize,
+        stores: MemoryStores,
+        adjust: fn(&mut NodeConfig),
+    ) -> Self {
+        Self { stores, ..Self::on(None, adjust) }.begin(count).await
     }
 
     /// The same, on real directories.
@@ -120,7 +133,8 @@ impl TestCluster {
         let disks = BTreeMap::new();
         let clocks = BTreeMap::new();
         let telemetry = BTreeMap::new();
-        Self { gossip, switchboard, members, disks, dirs, clocks, telemetry, adjust }
+        let stores = MemoryStores::new(1, Env::real().clock);
+        Self { gossip, switchboard, stores, members, disks, dirs, clocks, telemetry, adjust }
     }
 
     async fn begin(mut self, count: usize) -> Self {
@@ -145,6 +159,7 @@ impl TestCluster {
             replacement_delay: Duration::from_secs(3600),
             drain_timeout: Duration::from_secs(2),
             recovery_confirmation: Duration::from_millis(500),
+            stores: Arc::new(self.stores.clone()),
             ..config()
         };
         if let Some(dir) = self.dir(number) {

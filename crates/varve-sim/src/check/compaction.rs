@@ -3,6 +3,7 @@
 //! The acknowledgements, the reads and the final log together give the model: the log as it would be without compaction.
 //! The model must have all guarantees of a log. In addition, each gap that a client saw needs a reason.
 
+use crate::check::copy::check_end;
 use crate::check::history::{Operation, operations};
 use crate::check::log::{check_records, gaps};
 use crate::check::{Event, Outcome, Request, Violation};
@@ -51,6 +52,45 @@ pub fn check_compacted(
     violations.extend(model.check_gaps(&operations));
     violations.extend(model.check_newest(log));
     violations.sort();
+    violations
+}
+
+/// Like [`check_copy`](crate::check::check_copy), for a partition of which [`check_compacted`] has checked `history`
+/// and `log`. The copy must have the newest record that each key had at its end, and may have older ones.
+///
+/// # Panics
+/// If the history is inconsistent.
+#[must_use]
+pub fn check_compacted_copy(
+    history: &[Event],
+    log: &[Option<u64>],
+    copy: &[Option<u64>],
+    end_min: Offset,
+    update_of: fn(u64) -> Update,
+    deletions: Deletions,
+) -> Vec<Violation> {
+    if let Some(violation) = check_end(log, copy, end_min) {
+        return vec![violation];
+    }
+    let mut model = Model::of(&operations(history), log, update_of, deletions);
+    model.values.truncate(copy.len());
+    let mut violations = Vec::new();
+    for ((expected, &found), offset) in model.values.iter_mut().zip(copy).zip(0..) {
+        // The copy can be the only witness of an append.
+        if expected.is_none()
+            && let Some(index) = model.unseen.iter().position(|unseen| Some(*unseen) == found)
+        {
+            *expected = Some(model.unseen.swap_remove(index));
+        }
+        if found.is_some() && found != *expected {
+            violations.push(Violation::CopyDiffers {
+                offset: Offset::new(offset),
+                found,
+                expected: *expected,
+            });
+        }
+    }
+    violations.extend(model.check_newest(copy));
     violations
 }
 

@@ -10,17 +10,21 @@
 //!
 //! [`check_compacted`] checks a partition from which compaction removes records.
 //!
+//! [`check_copy`] and [`check_compacted_copy`] compare a restored backup or a branch with its source.
+//!
 //! [`check_group`] does the same for a consumer group: from what its members read and committed.
 //!
 //! This module must not depend on the system under test. Start reading at [`check`].
 
 mod compaction;
+mod copy;
 mod group;
 mod history;
 mod log;
 mod violation;
 
-pub use compaction::{Deletions, Update, check_compacted};
+pub use compaction::{Deletions, Update, check_compacted, check_compacted_copy};
+pub use copy::check_copy;
 pub use group::{Commit, GroupViolation, Ownership, check_group};
 pub use history::{Event, Outcome, Request};
 pub use log::check;

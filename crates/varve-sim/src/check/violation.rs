@@ -150,4 +150,24 @@ pub enum Violation {
         /// The first offset for which no append is left.
         offset: Offset,
     },
+    /// A copy lacks records that were acknowledged before it began, or is longer than its source.
+    #[error("the copy ends at offset {end}, not between {min} and {max}")]
+    CopyEnd {
+        /// The offset after the last record of the copy.
+        end: Offset,
+        /// The offset after the last record that was acknowledged before the copy began.
+        min: Offset,
+        /// The offset after the last record of the source.
+        max: Offset,
+    },
+    /// A copy has another record than its source.
+    #[error("the copy holds {found:?} at offset {offset}, where its source holds {expected:?}")]
+    CopyDiffers {
+        /// The offset.
+        offset: Offset,
+        /// The value in the copy.
+        found: Option<u64>,
+        /// The value in the source.
+        expected: Option<u64>,
+    },
 }

@@ -1,5 +1,5 @@
-//! Injects faults: crashes, power cuts, partitions, held or slow links, slow and failing disks, and jumping
-//! wall clocks.
+//! Injects faults: crashes, power cuts, partitions, held or slow links, slow and failing disks, jumping
+//! wall clocks, and faulty object stores.
 
 use super::host::NodeState;
 use super::plan::{Plan, name_of};
@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 use varve_env::disk::{CrashMode, OpKind};
+use varve_env::store::StoreFaults;
 use varve_env::{Entropy, SeededEntropy};
 
 /// Maximum interval between two certificate renewals, in milliseconds.
@@ -31,6 +32,13 @@ const SKEW_MS_MAX: u64 = 2 * 3_600_000;
 const SLOW_DISK_MS_MAX: u64 = 250;
 /// Maximum latency of a slow link, in milliseconds.
 const SLOW_LINK_MS_MAX: u64 = 420;
+/// Maximum time for which the stores keep their faults, in milliseconds.
+const STORE_MS_MAX: u64 = 2_000;
+/// Maximum duration of a call to a healthy store, and to a slow one.
+const STORE_DELAY_MAX: Duration = Duration::from_millis(20);
+const SLOW_STORE_DELAY_MAX: Duration = Duration::from_millis(500);
+/// The probability that a fault of the stores affects a call.
+const STORE_FAULT_PROBABILITY: f64 = 0.2;
 
 /// A scheduled event.
 #[derive(Clone, Copy, Debug)]
@@ -47,6 +55,8 @@ enum ScheduledEvent {
     Join,
     /// A node gets a new certificate.
     Renew,
+    /// The stores get another fault, or none.
+    ChangeStores,
     /// A random fault occurs.
     InjectFault,
 }
@@ -83,8 +93,11 @@ impl FaultInjector {
         if plan.is_secured {
             self.schedule_within(world, RENEWAL_MS_MAX, ScheduledEvent::Renew);
         }
+        if plan.backs_up || plan.has_remote_storage() {
+            self.change_stores(world);
+        }
         while world.now_ms() < until_ms {
-            self.step(world);
+            self.step(world, plan);
         }
     }
 
@@ -93,6 +106,7 @@ impl FaultInjector {
         world.journal.note("all faults are removed");
         self.schedule.clear();
         self.heal_network(world);
+        world.stores.memory.set_faults(StoreFaults::default());
         for number in world.numbers() {
             let host = world.host(number).clone();
             host.disk_latency.set_slow(None);
@@ -113,7 +127,7 @@ impl FaultInjector {
     }
 
     /// Advances time by one step, executes scheduled events, and restarts failed nodes.
-    fn step(&mut self, world: &mut World) {
+    fn step(&mut self, world: &mut World, plan: &Plan) {
         world.step();
         self.restart_failed_nodes(world);
         let now_ms = world.now_ms();
@@ -122,7 +136,7 @@ impl FaultInjector {
                 return;
             }
             let event = first.remove();
-            self.execute(world, event);
+            self.execute(world, plan, event);
         }
     }
 
@@ -146,10 +160,10 @@ impl FaultInjector {
         }
     }
 
-    fn execute(&mut self, world: &mut World, event: ScheduledEvent) {
+    fn execute(&mut self, world: &mut World, plan: &Plan, event: ScheduledEvent) {
         match event {
             ScheduledEvent::InjectFault => {
-                self.inject_random_fault(world);
+                self.inject_random_fault(world, plan);
                 self.schedule_within(world, PAUSE_MS_MAX, ScheduledEvent::InjectFault);
             }
             ScheduledEvent::Restart(number) if !world.host(number).is_up() => world.restart(number),
@@ -162,13 +176,14 @@ impl FaultInjector {
             ScheduledEvent::Restart(_) | ScheduledEvent::DetectFailure(_) | ScheduledEvent::CutPower(..) => {}
             ScheduledEvent::Join => world.add(),
             ScheduledEvent::Renew => self.renew(world),
+            ScheduledEvent::ChangeStores => self.change_stores(world),
             ScheduledEvent::HealNetwork => self.heal_network(world),
             ScheduledEvent::EndSlowDisk(number) => world.host(number).disk_latency.set_slow(None),
             ScheduledEvent::EndFullDisk(number) => world.host(number).disk.borrow().set_free_bytes(None),
         }
     }
 
-    fn inject_random_fault(&mut self, world: &mut World) {
+    fn inject_random_fault(&mut self, world: &mut World, plan: &Plan) {
         let number = self.pick(&world.numbers());
         match self.entropy.below(20) {
             0..=2 => self.crash_if_up(world, number, CrashMode::ProcessOnly),
@@ -184,8 +199,8 @@ impl FaultInjector {
             14..=15 if !self.has_network_fault => self.hold(world, number),
             16 if !self.has_network_fault => self.slow_links(world),
             17 => self.slow_disk(world, number),
-            18 => self.skew(world, number),
-            // Also instead of a second network fault.
+            18 if !plan.sweeps_early => self.skew(world, number),
+            // Also instead of a fault that is not possible now.
             _ => self.fill_disk(world, number),
         }
     }
@@ -346,6 +361,25 @@ impl FaultInjector {
         world.renew_certificate(self.pick(&world.numbers()));
         self.counts.other_faults += 1;
         self.schedule_within(world, RENEWAL_MS_MAX, ScheduledEvent::Renew);
+    }
+
+    fn change_stores(&mut self, world: &World) {
+        let healthy = StoreFaults { delay_max: STORE_DELAY_MAX, ..StoreFaults::default() };
+        let some = STORE_FAULT_PROBABILITY;
+        let faults = match self.entropy.below(10) {
+            0 => Some(StoreFaults { down: true, ..healthy }),
+            1 => Some(StoreFaults { hangs: true, ..healthy }),
+            2 => Some(StoreFaults { delay_max: SLOW_STORE_DELAY_MAX, ..healthy }),
+            3 => Some(StoreFaults { fail: some, repeat: some, ..healthy }),
+            4 => Some(StoreFaults { lose: some, ..healthy }),
+            5 => Some(StoreFaults { corrupt: some, ..healthy }),
+            6 => Some(StoreFaults { fail: some, lose: some, corrupt: some, repeat: some, ..healthy }),
+            _ => None,
+        };
+        world.journal.note(&format!("the faults of the stores are {faults:?}"));
+        self.counts.store_faults += u64::from(faults.is_some());
+        world.stores.memory.set_faults(faults.unwrap_or(healthy));
+        self.schedule_within(world, STORE_MS_MAX, ScheduledEvent::ChangeStores);
     }
 
     /// Schedules an event at a random time within this limit, in milliseconds.

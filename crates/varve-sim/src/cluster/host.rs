@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
 use varve_env::disk::{CrashMode, Disk, FaultyDisk};
+use varve_env::store::MemoryStores;
 use varve_env::telemetry::Telemetry;
 use varve_env::{Blocking, Env, SeededEntropy};
 use varve_gossip::{MemoryNetwork, Tags};
@@ -32,6 +33,14 @@ pub(super) enum NodeState {
     Failed(String),
 }
 
+/// The object stores of all nodes. Clones share them.
+#[derive(Clone, Debug)]
+pub(super) struct SharedStores {
+    pub(super) memory: MemoryStores,
+    /// As in the plan.
+    pub(super) sweeps_early: bool,
+}
+
 #[derive(Debug)]
 pub(super) struct Host {
     pub(super) number: usize,
@@ -48,6 +57,7 @@ pub(super) struct Host {
     stop: RefCell<Rc<Notify>>,
     entropy: Arc<SeededEntropy>,
     gossip: MemoryNetwork,
+    stores: SharedStores,
     journal: Journal,
     sync: SyncMode,
     certificates: Option<Certificates>,
@@ -58,6 +68,7 @@ impl Host {
         number: usize,
         seed: u64,
         gossip: MemoryNetwork,
+        stores: SharedStores,
         journal: Journal,
         sync: SyncMode,
         certificates: Option<Certificates>,
@@ -75,6 +86,7 @@ impl Host {
             stop: RefCell::default(),
             entropy: Arc::new(SeededEntropy::new(seed ^ 0x656E)),
             gossip,
+            stores,
             journal,
             sync,
             certificates,
@@ -166,6 +178,14 @@ impl Host {
         config.replacement_delay = Duration::from_secs(3600);
         // Also the interval at which compaction begins its passes.
         config.retention_interval = Duration::from_millis(400);
+        config.stores = Arc::new(self.stores.memory.clone());
+        // A node learns soon that the store works again.
+        config.store_timing.probe_interval = Duration::from_secs(1);
+        if self.stores.sweeps_early {
+            config.store_timing.sweep_interval = Duration::from_secs(1);
+            // The nodes add ten seconds for differences of their clocks. No upload takes that long.
+            config.store_timing.garbage_age = Duration::from_secs(1);
+        }
         config.drain_timeout = Duration::from_secs(2);
         config
     }

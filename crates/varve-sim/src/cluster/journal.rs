@@ -6,7 +6,7 @@ use super::report::Totals;
 use super::text::{INVALID, update_of};
 use crate::check::{
     Commit, Event, GroupViolation, Outcome, Ownership, Request, Violation, check, check_compacted,
-    check_group,
+    check_compacted_copy, check_copy, check_group,
 };
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -144,6 +144,21 @@ impl Journal {
         self.0.borrow_mut().counts.denied += 1;
     }
 
+    /// Counts a backup, restore or branch.
+    pub(super) fn count(&self, counter: fn(&mut Totals) -> &mut u64) {
+        *counter(&mut self.0.borrow_mut().counts) += 1;
+    }
+
+    /// Returns the offset after the last acknowledged record.
+    pub(super) fn acknowledged_end(&self, partition: TopicPartition) -> Offset {
+        let state = self.0.borrow();
+        let ends = state.histories.get(&partition).into_iter().flatten().filter_map(|event| match event {
+            Event::Complete { outcome: Outcome::Appended { offset }, .. } => Some(offset + 1),
+            _ => None,
+        });
+        Offset::new(ends.max().unwrap_or(0))
+    }
+
     /// Records a violation that the histories do not show.
     pub(super) fn report_violation(&self, what: impl Into<String>) {
         let what = what.into();
@@ -181,6 +196,21 @@ impl Journal {
                 check(history, Offset::new(0), &log)
             }
         }
+    }
+
+    /// Checks a copy of a partition, which must reach `end_min`, against its history and its final log.
+    pub(super) fn check_copy(
+        &self,
+        partition: TopicPartition,
+        log: &[Option<u64>],
+        copy: &[Option<u64>],
+        end_min: Offset,
+        compaction: Option<Compaction>,
+    ) -> Vec<Violation> {
+        let Some(compaction) = compaction else { return check_copy(log, copy, end_min) };
+        let state = self.0.borrow();
+        let history = state.histories.get(&partition).map_or([].as_slice(), Vec::as_slice);
+        check_compacted_copy(history, log, copy, end_min, update_of, compaction.deletions())
     }
 
     fn record(&self, partition: TopicPartition, event: Event) {

@@ -19,6 +19,9 @@ const COMPACTS_TWO_ONE_IN: u64 = 2;
 /// In one of this many seeds, deletions do not expire.
 const KEEPS_DELETIONS_ONE_IN: u64 = 4;
 
+/// The cluster's store.
+pub(super) const REMOTE_STORE: &str = "s3://remote/log";
+
 /// A topic of the run.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Topic {
@@ -27,6 +30,26 @@ pub(super) struct Topic {
     /// Small, so that a run uses many segments.
     pub(super) segment_bytes: u64,
     pub(super) compaction: Option<Compaction>,
+    pub(super) remote: Option<RemoteStorage>,
+}
+
+/// The settings of a topic with remote storage. The limits are small, so that most records are only in the store.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct RemoteStorage {
+    pub(super) segment_ms: u64,
+    pub(super) local_retention_ms: Option<u64>,
+    pub(super) local_retention_bytes: Option<u64>,
+}
+
+impl RemoteStorage {
+    fn of(entropy: &SeededEntropy) -> Self {
+        let is_by_age = entropy.below(2) == 0;
+        Self {
+            segment_ms: 200 << entropy.below(3),
+            local_retention_ms: is_by_age.then(|| 100 << entropy.below(4)),
+            local_retention_bytes: (!is_by_age).then(|| 1024 << entropy.below(6)),
+        }
+    }
 }
 
 /// The settings of a compacted topic. The times are short, so that a run has many passes.
@@ -63,6 +86,11 @@ pub(super) struct Plan {
     /// Whether the cluster uses TLS and a policy.
     pub(super) is_secured: bool,
     pub(super) topics: Vec<Topic>,
+    /// Whether an operator makes backups and a branch while faults occur.
+    pub(super) backs_up: bool,
+    /// Whether unused files in the cluster's store are deleted after seconds instead of a day. No clock jumps then,
+    /// because that time must be longer than the errors of the clocks.
+    pub(super) sweeps_early: bool,
     /// Duration of the faults, in simulated milliseconds.
     pub(super) faults_ms: u64,
     /// Maximum latency of a message without faults, in milliseconds.
@@ -80,12 +108,26 @@ impl Plan {
         let faults_ms = 8_000 + entropy.below(8_000);
         let latency_ms_max = 1 + entropy.below(8);
         let mut topics = vec![
-            Topic { name: "events", partitions: 2, segment_bytes, compaction: None },
-            Topic { name: "audit", partitions: 1, segment_bytes, compaction: None },
+            Topic { name: "events", partitions: 2, segment_bytes, compaction: None, remote: None },
+            Topic { name: "audit", partitions: 1, segment_bytes, compaction: None, remote: None },
         ];
-        let compacted = if entropy.below(COMPACTS_TWO_ONE_IN) == 0 { &mut topics[0] } else { &mut topics[1] };
-        compacted.compaction = Some(Compaction::of(&entropy));
-        Self { nodes, late_nodes, is_secured, topics, faults_ms, latency_ms_max }
+        let (compacted, complete) = if entropy.below(COMPACTS_TWO_ONE_IN) == 0 { (0, 1) } else { (1, 0) };
+        topics[compacted].compaction = Some(Compaction::of(&entropy));
+        // Any four consecutive seeds have all combinations of these two.
+        topics[complete].remote = matches!(seed % 4, 1 | 3).then(|| RemoteStorage::of(&entropy));
+        let backs_up = matches!(seed % 4, 1 | 2);
+        let sweeps_early = seed % 4 == 3;
+        Self { nodes, late_nodes, is_secured, topics, backs_up, sweeps_early, faults_ms, latency_ms_max }
+    }
+
+    /// Whether a topic has remote storage.
+    pub(super) fn has_remote_storage(&self) -> bool {
+        self.topics.iter().any(|topic| topic.remote.is_some())
+    }
+
+    /// Whether a partition moves its records to the store.
+    pub(super) fn is_remote(&self, partition: TopicPartition) -> bool {
+        self.topics.iter().any(|topic| topic.name == partition.topic && topic.remote.is_some())
     }
 
     /// The settings of a partition's compaction, if it is compacted.

@@ -2,8 +2,8 @@
 
 use super::host::chain;
 use super::journal::TopicPartition;
-use super::load::{Load, probe, read_replica};
-use super::plan;
+use super::load::{Load, check_copies, probe, read_replica};
+use super::plan::{self, REMOTE_STORE};
 use super::security::{HEALTH_CHECKER, TOPIC_CREATOR};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -44,6 +44,10 @@ pub(super) async fn form_cluster(load: Load, stage: Stage) -> turmoil::Result {
     stage.set("connect a client");
     let client = load.connect(100, TOPIC_CREATOR).await?;
     wait_until_healthy(&client, &stage, load.plan.nodes).await;
+    if load.plan.has_remote_storage() {
+        stage.set("set the store");
+        client.admin().set_store(Some(REMOTE_STORE)).await?;
+    }
     for topic in &load.plan.topics {
         stage.set(format!("create topic {}", topic.name));
         let request = CreateTopicRequest {
@@ -68,10 +72,17 @@ fn settings_of(topic: &plan::Topic) -> TopicSettings {
         settings.min_cleanable_dirty_ratio = Some(compaction.dirty_ratio);
         settings.delete_retention_ms = compaction.delete_retention_ms;
     }
+    if let Some(remote) = topic.remote {
+        settings.remote_storage = Some(true);
+        settings.segment_ms = Some(remote.segment_ms);
+        settings.local_retention_ms = remote.local_retention_ms;
+        settings.local_retention_bytes = remote.local_retention_bytes;
+    }
     settings
 }
 
-/// Waits until the cluster is healthy, appends some records to each partition, and reads all replicas.
+/// Waits until the cluster is healthy, appends some records to each partition, and reads all replicas. Then
+/// checks the backups and the branch.
 pub(super) async fn recover(load: Load, stage: Stage, logs: Logs) -> turmoil::Result {
     stage.set("connect a client");
     let client = load.connect(101, HEALTH_CHECKER).await?;
@@ -96,6 +107,9 @@ pub(super) async fn recover(load: Load, stage: Stage, logs: Logs) -> turmoil::Re
             }
         }
     }
+    stage.set("restore the backups, and read them and the branch");
+    let logs = logs.borrow().clone();
+    check_copies(&load, &client, &logs).await;
     stage.set("finish the consumers");
     Ok(())
 }

@@ -33,6 +33,14 @@ pub struct Totals {
     pub reads: u64,
     /// Records that compaction has removed from the final logs.
     pub compacted: u64,
+    /// Files in the cluster's store at the end.
+    pub remote_files: u64,
+    /// Backups that have reported success.
+    pub backups: u64,
+    /// Restored topics that were compared with their source.
+    pub restores: u64,
+    /// Branches that were compared with their source.
+    pub branches: u64,
     /// Denied attempts of intruders.
     pub denied: u64,
     /// Killed processes.
@@ -47,6 +55,8 @@ pub struct Totals {
     pub partitions: u64,
     /// Paused nodes, whose messages were held.
     pub holds: u64,
+    /// Faults of the object stores.
+    pub store_faults: u64,
     /// Other faults: slow links, slow or full disks, wrong clocks, and replaced certificates.
     pub other_faults: u64,
 }
@@ -67,6 +77,10 @@ impl Totals {
         self.rejected += other.rejected;
         self.reads += other.reads;
         self.compacted += other.compacted;
+        self.remote_files += other.remote_files;
+        self.backups += other.backups;
+        self.restores += other.restores;
+        self.branches += other.branches;
         self.denied += other.denied;
         self.crashes += other.crashes;
         self.power_cuts += other.power_cuts;
@@ -74,6 +88,7 @@ impl Totals {
         self.failed_syncs += other.failed_syncs;
         self.partitions += other.partitions;
         self.holds += other.holds;
+        self.store_faults += other.store_faults;
         self.other_faults += other.other_faults;
     }
 }
@@ -81,10 +96,18 @@ impl Totals {
 impl fmt::Display for Totals {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { acknowledged, unknown, rejected, reads, compacted, denied, .. } = self;
+        let Self { remote_files, backups, restores, branches, store_faults, .. } = self;
         let Self { crashes, power_cuts, stops, failed_syncs, partitions, holds, other_faults, .. } = self;
         write!(f, "{acknowledged} acks ({unknown} unknown, {rejected} rejected), {reads} reads, ")?;
-        write!(f, "{compacted} records removed by compaction, {denied} intrusions denied, ")?;
+        write!(f, "{compacted} records removed by compaction, {remote_files} files moved to the store, ")?;
+        write!(
+            f,
+            "{backups} backups, {restores} restores, {branches} branches, {denied} intrusions denied, "
+        )?;
         write!(f, "{crashes} kills, {power_cuts} power cuts, {stops} stops, {failed_syncs} failed syncs, ")?;
-        write!(f, "{partitions} partitions, {holds} holds, {other_faults} other faults")
+        write!(
+            f,
+            "{partitions} partitions, {holds} holds, {store_faults} store faults, {other_faults} other faults"
+        )
     }
 }

@@ -4,7 +4,7 @@ use super::faults::FaultInjector;
 use super::host::NodeState;
 use super::journal::Journal;
 use super::load::{CLIENT_HOSTS, Load};
-use super::plan::Plan;
+use super::plan::{Plan, REMOTE_STORE};
 use super::recovery::{Logs, Stage, form_cluster, recover};
 use super::report::{Report, Totals};
 use super::security::Certificates;
@@ -72,7 +72,7 @@ pub fn run(seed: u64, options: Options) -> Report {
             }
         };
     let mut world = World::new(seed, &plan, &journal, sync, certificates.clone(), progress);
-    let load = Load::new(seed, &plan, &journal, certificates);
+    let load = Load::new(seed, &plan, &journal, certificates, world.stores.memory.clone());
     let mut faults = FaultInjector::new(seed);
     let logs = Logs::default();
     if create_cluster(&mut world, &load) {
@@ -132,6 +132,8 @@ fn report(seed: u64, world: &World, plan: &Plan, faults: &Totals, logs: &Logs) -
     let mut violations = journal.violations();
     let mut totals = journal.operation_counts();
     totals.add(faults);
+    totals.remote_files =
+        REMOTE_STORE.parse().map_or(0, |store| world.stores.memory.objects(&store).len() as u64);
     let logs = logs.borrow();
     for partition in plan.partitions() {
         let Some(log) = logs.get(&partition) else { continue };

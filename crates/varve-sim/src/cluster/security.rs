@@ -23,6 +23,8 @@ use varve_tls::{ClientTls, ClientTlsSettings, ServerTlsSettings, TlsError, TlsFi
 pub(super) const TOPIC_CREATOR: &str = "topic-creator";
 /// The subject that checks the recovery.
 pub(super) const HEALTH_CHECKER: &str = "health-checker";
+/// The subject that makes backups and branches.
+pub(super) const BACKUP_OPERATOR: &str = "backup-operator";
 /// A subject without permissions.
 pub(super) const INTRUDER: &str = "intruder";
 
@@ -30,6 +32,7 @@ pub(super) const INTRUDER: &str = "intruder";
 const POLICY: &str = "\
 p, topic-creator, *, *
 p, health-checker, *, *
+p, backup-operator, *, *
 p, apps, events, produce
 p, apps, events, consume
 p, apps, audit, produce
@@ -73,7 +76,8 @@ impl Certificates {
             certificates.issue_to_node(&name)?;
         }
         let Issuer { dir, authority, issued_at } = &*certificates.0;
-        for name in CLIENT_HOSTS.into_iter().chain([TOPIC_CREATOR, HEALTH_CHECKER, INTRUDER]) {
+        for name in CLIENT_HOSTS.into_iter().chain([TOPIC_CREATOR, HEALTH_CHECKER, BACKUP_OPERATOR, INTRUDER])
+        {
             let request = ClientRequest::new(CommonName::new(name)?);
             dir.write_issued(name, &authority.issue_client(&request, *issued_at)?, Existing::Refuse)?;
         }

@@ -1,15 +1,18 @@
 //! The simulated world: hosts, links, and time, which advances in steps.
 
-use super::host::{Host, NodeState};
+use super::clock::SkewedClock;
+use super::host::{Host, NodeState, SharedStores};
 use super::journal::Journal;
 use super::plan::{Plan, name_of};
 use super::run::Progress;
 use super::security::Certificates;
 use crate::SyncMode;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 use turmoil::Sim;
 use varve_env::disk::CrashMode;
+use varve_env::store::MemoryStores;
 use varve_gossip::MemoryNetwork;
 
 /// Duration of a step.
@@ -23,6 +26,7 @@ pub(super) struct World {
     pub(super) sim: Sim<'static>,
     pub(super) hosts: Vec<Rc<Host>>,
     pub(super) gossip: MemoryNetwork,
+    pub(super) stores: SharedStores,
     pub(super) journal: Journal,
     pub(super) latency_ms_max: u64,
     seed: u64,
@@ -52,11 +56,13 @@ impl World {
             .max_message_latency(Duration::from_millis(plan.latency_ms_max));
         let sim = builder.build();
         let gossip = MemoryNetwork::new();
+        let memory = MemoryStores::new(seed ^ 0x7374_6F72_6500, Arc::new(SkewedClock::default()));
+        let stores = SharedStores { memory, sweeps_early: plan.sweeps_early };
         let latency_ms_max = plan.latency_ms_max;
         let journal = journal.clone();
         let hosts = Vec::new();
         let mut world =
-            Self { sim, hosts, gossip, journal, latency_ms_max, seed, sync, certificates, progress };
+            Self { sim, hosts, gossip, stores, journal, latency_ms_max, seed, sync, certificates, progress };
         (0..plan.nodes).for_each(|_| world.add());
         world
     }
@@ -66,7 +72,9 @@ impl World {
         let number = self.hosts.len() + 1;
         let gossip = self.gossip.clone();
         let journal = self.journal.clone();
-        let host = Host::new(number, self.seed, gossip, journal, self.sync, self.certificates.clone());
+        let stores = self.stores.clone();
+        let host =
+            Host::new(number, self.seed, gossip, stores, journal, self.sync, self.certificates.clone());
         self.journal.note(&format!("{} starts for the first time", host.name));
         let software = Rc::clone(&host);
         self.sim.host(host.name.clone(), move || Rc::clone(&software).run_node());

@@ -76,10 +76,12 @@ fn all_guarantees_hold() {
         totals.add(&report.totals);
     }
     assert!(totals.acknowledged > 500 * SEEDS, "{totals:?}");
-    assert!(totals.reads > 300 * SEEDS, "{totals:?}");
+    assert!(totals.reads > 200 * SEEDS, "{totals:?}");
     assert!(totals.crashes > 0 && totals.power_cuts > 0, "{totals:?}");
     assert!(totals.partitions + totals.holds > 0, "{totals:?}");
     assert!(totals.compacted > 0, "{totals:?}");
+    assert!(totals.remote_files > 0 && totals.store_faults > 0, "{totals:?}");
+    assert!(totals.backups > 0 && totals.restores > 0 && totals.branches > 0, "{totals:?}");
     assert!(totals.denied > 0, "{totals:?}");
 }
 

@@ -59,6 +59,13 @@ impl PartitionLog {
             && self.has_room(EntryKind::Batch, earlier_bytes + frame_len(bytes))
     }
 
+    /// Whether a file of this size may be copied from a store. Such copies can wait, so they stop long before the disk is
+    /// full: 1 GiB before, or a tenth of the disk if that is less.
+    #[must_use]
+    pub fn has_room_for_copy(&self, size_bytes: u64) -> bool {
+        self.0.shared.space.fits_copy(size_bytes.saturating_add(self.archive_room_bytes()))
+    }
+
     /// Whether a command of this size can be appended now.
     #[must_use]
     pub fn has_room_for_command(&self, bytes: usize) -> bool {
@@ -81,12 +88,14 @@ impl PartitionLog {
             EntryKind::Command if self.0.id != PartitionId::CONTROLLER => {
                 space.fits(bytes, Headroom::Quarter)
             }
-            // A start, an election, a trim, a compaction and a change of the retention need these.
+            // A start, an election, a trim, a compaction and a change of the retention need these. A log has only one
+            // import.
             EntryKind::Command
             | EntryKind::Blank
             | EntryKind::Membership
             | EntryKind::Trim
-            | EntryKind::Archive => true,
+            | EntryKind::Archive
+            | EntryKind::Import => true,
         }
     }
 }
@@ -158,6 +167,10 @@ impl LogState {
                 max_create_time: batch.as_ref().map_or(NO_CREATE_TIME, Batch::max_timestamp),
             });
             self.segments.last_mut().end += frame_len(entry.body.len());
+            if entry.base_offset > self.end_state.next_offset {
+                // An import. Its records are in the archive.
+                self.tail_start = entry.base_offset;
+            }
             self.end_state.apply(&entry, batch.as_ref(), log.producers_max);
             let memory_bytes = memory_bytes(&entry);
             log.shared.space.add_accepted(memory_bytes as u64);
@@ -178,8 +191,10 @@ impl LogState {
         if !matches!(entry.kind, EntryKind::Batch | EntryKind::Command) || self.last_is_empty() {
             return false;
         }
+        // As after an import. Its offsets would distort estimates from the sizes and base offsets of segments.
+        let is_archived = self.last_is_trimmed() && self.end_state.manifest.version() > 0;
         let end = self.segments.last().end + frame_len(entry.body.len());
-        end > self.last_segment_bytes_max(segment_bytes) || self.is_last_too_old(entry)
+        is_archived || end > self.last_segment_bytes_max(segment_bytes) || self.is_last_too_old(entry)
     }
 
     /// Whether retention would keep the first record of the last segment for too long if this entry followed.
@@ -198,7 +213,7 @@ impl LogState {
 }
 
 /// Checks a single entry and sets its base offset.
-fn prepare_entry(mut entry: Entry, base_offset: Offset) -> Result<(Entry, Option<Batch>), AppendError> {
+fn prepare_entry(mut entry: Entry, next_offset: Offset) -> Result<(Entry, Option<Batch>), AppendError> {
     let index = entry.log_id.index;
     let malformed = |reason| AppendError::Malformed { index, reason };
     if entry.body.len() > BODY_BYTES_MAX {
@@ -213,6 +228,10 @@ fn prepare_entry(mut entry: Entry, base_offset: Offset) -> Result<(Entry, Option
     if entry.kind == EntryKind::Archive && entry.manifest_change().is_none() {
         return Err(malformed("its body is not a change of the manifest"));
     }
+    if entry.kind == EntryKind::Import && entry.archived_log().is_none() {
+        return Err(malformed("its body is not an archived log"));
+    }
+    let base_offset = entry.base_offset_after(next_offset);
     entry.base_offset = base_offset;
     if entry.kind != EntryKind::Batch {
         entry.record_count = 0;

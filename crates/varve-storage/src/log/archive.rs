@@ -12,22 +12,22 @@ use crate::shared::Shared;
 use crate::space::Headroom;
 use crate::{ArchiveError, Damage, FileError};
 use bytes::Bytes;
-use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use varve_archive::{
-    BoundedRead, FileEntry, FileHasher, FileReader, FormatError, Manifest, TimestampedOffset,
-};
+use varve_archive::{FileEntry, FileHasher, FileReader, FormatError, Manifest};
 use varve_env::disk::{DiskFile, OpenMode};
-use varve_types::{Offset, PartitionId, Timestamp};
+use varve_types::{Offset, PartitionId};
 
 /// A new file is synced after this many bytes. On many file systems, a sync of the log waits for the unsynced data of
 /// other files.
 const SYNC_INTERVAL_BYTES: u64 = 2 * 1024 * 1024;
+
+/// Bytes that are copied in one step.
+const COPY_BYTES: usize = 1024 * 1024;
 
 /// An archive file on the disk.
 #[derive(Clone, Copy, Debug)]
@@ -128,6 +128,15 @@ impl ArchiveDir {
         found.ok_or(ArchiveError::Missing { start: file.start, end: file.end })
     }
 
+    /// The path of a file with the same bytes as `file` that is not known to be damaged.
+    fn path_of_content(&self, file: &FileEntry) -> Option<PathBuf> {
+        let files = self.files();
+        let (name, _) = files.iter().find(|(name, local)| {
+            name.hash == file.name && local.size_bytes == file.size_bytes && !local.is_damaged
+        })?;
+        Some(name.path(&self.path))
+    }
+
     fn check_open(&self) -> Result<(), ArchiveError> {
         if self.is_closed.load(Ordering::SeqCst) { Err(ArchiveError::Closed) } else { Ok(()) }
     }
@@ -180,7 +189,8 @@ impl Archive {
         self.dir().size_bytes()
     }
 
-    /// Whether the file is durable here, has the right size, and is not known to be damaged.
+    /// Whether the file is durable here, has the right size, and is not known to be damaged. The place of `file` does not
+    /// matter.
     #[must_use]
     pub fn has(&self, file: &FileEntry) -> bool {
         let local = self.dir().files().get(&ArchiveName::of(file)).copied();
@@ -256,6 +266,49 @@ impl Archive {
         })
     }
 
+    /// Durably adds `file` as a hard link to a file with the same SHA-256 in any open log of this node, unless this replica
+    /// has it already. Copies that file if the file system refuses the link. Blocks.
+    ///
+    /// Returns false if the file must be fetched instead: no log has it intact, or the file of this replica is damaged.
+    ///
+    /// # Errors
+    /// If the log was closed, a directory cannot be created or synced, or a copy fails.
+    pub fn link(&self, file: &FileEntry) -> Result<bool, ArchiveError> {
+        let dir = self.dir();
+        let shared = &self.0.shared;
+        self.create()?;
+        let logs = shared.logs.all();
+        let changing = dir.begin_change()?;
+        if dir.find(file).is_ok() {
+            return Ok(self.has(file));
+        }
+        let path = self.path(file);
+        // The other log is not locked. If it deletes its file first, the link fails.
+        let sources = || logs.iter().filter_map(|log| log.archive.path_of_content(file));
+        if !sources().any(|source| shared.disk.hard_link(&source, &path).is_ok()) {
+            drop(changing);
+            let source = sources().find_map(|source| shared.disk.open(&source, OpenMode::Read).ok());
+            return source.map_or(Ok(false), |source| self.copy(&*source, file));
+        }
+        sync_parent(&*shared.disk, &path)?;
+        dir.add(shared, ArchiveName::of(file), file.size_bytes);
+        Ok(true)
+    }
+
+    /// Adds `file` with the bytes of `source`. Returns false if that cannot be read.
+    fn copy(&self, source: &dyn DiskFile, file: &FileEntry) -> Result<bool, ArchiveError> {
+        let mut new_file = self.new_file()?;
+        let mut buffer = vec![0; COPY_BYTES];
+        for position in (0..file.size_bytes).step_by(COPY_BYTES) {
+            let piece = &mut buffer[..(file.size_bytes - position).min(COPY_BYTES as u64) as usize];
+            if source.read_exact_at(piece, position).is_err() {
+                return Ok(false);
+            }
+            new_file.write(piece)?;
+        }
+        new_file.finish(file).map(|()| true)
+    }
+
     /// Whether [`Archive::remove_replaced`] would delete a file.
     #[must_use]
     pub fn has_replaced(&self, manifest: &Manifest, log_start: Offset) -> bool {
@@ -263,7 +316,8 @@ impl Archive {
     }
 
     /// Deletes the files that neither this committed manifest lists nor a later one can. A file is kept until this
-    /// replica has all that take its place from `log_start` on. Reads that are in progress continue. Blocks.
+    /// replica has all local files that take its place from `log_start` on. A file that the manifest lists in a store is
+    /// deleted too. Reads that are in progress continue. Blocks.
     ///
     /// # Errors
     /// If the log was closed, or a file cannot be deleted. The call can be repeated.
@@ -287,84 +341,6 @@ impl Archive {
         Ok(())
     }
 
-    /// Reads whole batches of one file, up to `max_bytes`, from the first batch that ends at or after `from`. Returns
-    /// none if the archive has no such batch. Only the first batch can begin at or after `until`. Blocks.
-    ///
-    /// # Errors
-    /// As for [`Archive::with_file`].
-    pub fn read(
-        &self,
-        manifest: &Manifest,
-        from: Offset,
-        until: Offset,
-        max_bytes: usize,
-    ) -> Result<BoundedRead, ArchiveError> {
-        let read = |reader: &FileReader| {
-            Ok(Some(reader.read(from, until, max_bytes)?).filter(|read| *read != BoundedRead::EMPTY))
-        };
-        Ok(self.find_first(manifest.files_from(from), read)?.unwrap_or(BoundedRead::EMPTY))
-    }
-
-    /// The first offset from `from` on with an append time of at least `time`; `None` if all are earlier. Blocks.
-    ///
-    /// # Errors
-    /// As for [`Archive::with_file`].
-    pub fn offset_at_time(
-        &self,
-        manifest: &Manifest,
-        from: Offset,
-        time: Timestamp,
-    ) -> Result<Option<Offset>, ArchiveError> {
-        let files = manifest.files_from(from).iter().filter(|file| file.last_append_time >= time);
-        self.find_first(files, |reader| reader.offset_at_time(time, from))
-    }
-
-    /// The first record from `from` on with a create time of at least `time`; `None` if there is none. Blocks.
-    ///
-    /// # Errors
-    /// As for [`Archive::with_file`].
-    pub fn offset_at_create_time(
-        &self,
-        manifest: &Manifest,
-        from: Offset,
-        time: Timestamp,
-    ) -> Result<Option<TimestampedOffset>, ArchiveError> {
-        let files = manifest.files_from(from).iter().filter(|file| file.max_create_time >= time);
-        self.find_first(files, |reader| reader.offset_at_create_time(time, from))
-    }
-
-    /// The record from `from` on with the greatest create time, the first one if there are several; `None` if there are
-    /// no records. Blocks.
-    ///
-    /// # Errors
-    /// As for [`Archive::with_file`].
-    pub fn max_create_time(
-        &self,
-        manifest: &Manifest,
-        from: Offset,
-    ) -> Result<Option<TimestampedOffset>, ArchiveError> {
-        let Some((first, later)) = manifest.files_from(from).split_first() else { return Ok(None) };
-        // The manifest has the exact time of each file but the first, whose greatest one may be before `from`.
-        let best_later = later.iter().min_by_key(|file| Reverse(file.max_create_time));
-        let is_first_beaten = best_later.is_some_and(|file| file.max_create_time > first.max_create_time);
-        let mut best: Option<TimestampedOffset> = None;
-        for file in (!is_first_beaten).then_some(first).into_iter().chain(best_later) {
-            if best.is_none_or(|best| file.max_create_time > best.create_time) {
-                best = self.with_file(file, |reader| reader.max_create_time(from))?.or(best);
-            }
-        }
-        Ok(best)
-    }
-
-    /// The first result of a search in these files.
-    fn find_first<'a, T>(
-        &self,
-        files: impl IntoIterator<Item = &'a FileEntry>,
-        search: impl Fn(&FileReader) -> Result<Option<T>, FormatError>,
-    ) -> Result<Option<T>, ArchiveError> {
-        files.into_iter().find_map(|file| self.with_file(file, &search).transpose()).transpose()
-    }
-
     /// The files that [`Archive::remove_replaced`] deletes.
     fn replaced(&self, manifest: &Manifest, log_start: Offset) -> Vec<ArchiveName> {
         let is_obsolete =
@@ -373,7 +349,7 @@ impl Archive {
         names.retain(|name| {
             let from = name.start.max(log_start);
             let mut successors = manifest.files_from(from).iter().take_while(|file| file.start < name.end);
-            from >= name.end || successors.all(|file| self.has(file))
+            from >= name.end || successors.all(|file| !file.is_local() || self.has(file))
         });
         names
     }

@@ -221,7 +221,8 @@ impl PartitionLog {
 
     /// The first offset that can be read from this log. Earlier records are trimmed, or in the archive. After opening,
     /// this is the start of the first segment until the owner calls [`PartitionLog::set_tail_start`], because the trims
-    /// and the changes of the manifest in the log may not be committed.
+    /// and the changes of the manifest in the log may not be committed. An import moves it at once, committed or not:
+    /// the log never has earlier records.
     #[must_use]
     pub fn tail_start(&self) -> Offset {
         self.0.lock().tail_start

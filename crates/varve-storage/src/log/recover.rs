@@ -6,7 +6,8 @@ use super::writer::LogWriter;
 use crate::atomic_file::{AtomicFileKind, read_atomic};
 use crate::chain::{Chain, FoundSegment, TAIL_FILE, read_directory};
 use crate::error::UNREADABLE;
-use crate::scan::{ReplayStart, Replayed, replay};
+use crate::frame::{FrameKind, Salt};
+use crate::scan::{ReplayStart, Replayed, read_header, replay};
 use crate::segment::{Segment, SegmentList, SegmentName};
 use crate::segment_file::{ShutdownCheckpoint, create_segment, delete_segment, read_checkpoint};
 use crate::segment_header::{SEGMENT_HEADER_BYTES, SegmentHeader};
@@ -14,7 +15,7 @@ use crate::shared::Shared;
 use crate::sparse_index::SparseIndex;
 use crate::tail_cache::TailCache;
 use crate::window::Window;
-use crate::{Damage, EndState, FileError, LogId, OpenError, PartitionConfig, Retention};
+use crate::{Damage, EndState, EntryKind, FileError, LogId, OpenError, PartitionConfig, Retention};
 use std::io::IoSlice;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -72,7 +73,9 @@ pub(crate) fn recover(
     if let Some(damage) = recovered.damage.as_ref().or(chain.damage.as_ref()) {
         return Err(OpenError::Damaged(damage.clone()));
     }
-    let mut recovery = Recovery { shared, dir, partition, config, next_segment_sequence, chain, recovered };
+    let tail_start = find_tail_start(&disk, &chain, &recovered.state)?;
+    let mut recovery =
+        Recovery { shared, dir, partition, config, next_segment_sequence, chain, recovered, tail_start };
     let (state, writer) = recovery.finish()?;
     Ok(RecoveredLog { state, writer, archive: ArchiveDir::open(shared, dir)? })
 }
@@ -89,11 +92,39 @@ pub(crate) fn read_end_state(
     let chain = Chain::of(found, dir)?;
     let config = PartitionConfig::default();
     let mut end = RecoveredEnd::read(disk, dir, &chain.kept, &config, OpenMode::Read)?.state;
-    let first_offset = chain.kept.first().and_then(|first| first.segment.base_offset()).unwrap_or_default();
+    let first_offset = find_tail_start(disk, &chain, &end)?;
     if !has_archive && end.manifest.files().is_empty() {
         end.log_start_offset = end.log_start_offset.max(first_offset);
     }
     Ok((end, first_offset))
+}
+
+/// The offset of the first record that the segments can have: the end of an import among them, or else the base offset
+/// of the first one. `end` is the state after them. Only reads the headers of the few entries before the first record.
+fn find_tail_start(disk: &dyn Disk, chain: &Chain, end: &EndState) -> Result<Offset, FileError> {
+    let first_offset = chain.kept.first().and_then(|first| first.segment.base_offset()).unwrap_or_default();
+    if first_offset > Offset::default() || end.manifest.version() == 0 {
+        return Ok(first_offset);
+    }
+    // Only the last segment that begins at 0 can have the entry that ends after 0.
+    let segments = SegmentList::new(chain.segments());
+    let slot = &segments.all()[segments.place_of_offset(first_offset)];
+    let Ok(header) = slot.segment.header else { return Ok(first_offset) };
+    let failed = |e| FileError::new("read", &slot.segment.path, e);
+    let file = disk.open(&slot.segment.path, OpenMode::Read).map_err(failed)?;
+    let mut window = Window::new(&*file, slot.end).with_read_ahead(0);
+    let mut position = header.first_position;
+    // Reads of the tail report damage. A frame after the end of the log is left from a torn write.
+    while let Ok(frame) = read_header(&mut window, Salt::new(header.incarnation), position).map_err(failed)?
+        && frame.index < end.next_index()
+        && frame.record_count == 0
+    {
+        if frame.kind == FrameKind::Entry(EntryKind::Import) && frame.base_offset > first_offset {
+            return Ok(frame.base_offset);
+        }
+        position += frame.frame_len();
+    }
+    Ok(first_offset)
 }
 
 /// The end of a log, as recovered from its last segment.
@@ -226,6 +257,7 @@ struct Recovery<'a> {
     next_segment_sequence: u64,
     chain: Chain,
     recovered: RecoveredEnd,
+    tail_start: Offset,
 }
 
 impl Recovery<'_> {
@@ -259,7 +291,7 @@ impl Recovery<'_> {
             sparse_index: self.recovered.sparse_index.clone(),
             durable_below: end_state.next_index().max(segments.last().segment.first_index),
             committed: None,
-            tail_start: segments.first().segment.base_offset().unwrap_or_default(),
+            tail_start: self.tail_start,
             next_segment_sequence: self.next_segment_sequence,
             retention: Retention::default(),
             first_record_time: last_header.map_or(Timestamp::default(), |header| header.last_append_time),

@@ -55,8 +55,8 @@ pub(crate) struct LogState {
     pub(crate) durable_below: Index,
     /// The last committed entry; `None` until the owner reports one.
     pub(crate) committed: Option<Index>,
-    /// The first offset that can be read: the start of the first segment, or where the owner has moved it since the log
-    /// was opened. Entries do not move it, because they may not be committed.
+    /// The first offset that can be read: the start of the first segment, the end of an import, or where the owner has
+    /// moved it since the log was opened. Other entries do not move it, because they may not be committed.
     pub(crate) tail_start: Offset,
     pub(crate) next_segment_sequence: u64,
     pub(crate) retention: Retention,

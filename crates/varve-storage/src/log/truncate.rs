@@ -94,7 +94,8 @@ impl LogWriter {
         state.segments.push(new_slot(&segment, &header));
         state.sparse_index = SparseIndex::default();
         state.cache.truncate(removed_from);
-        if header.reset {
+        // The second case: an import is removed.
+        if header.reset || header.base_offset < state.tail_start {
             state.tail_start = header.base_offset;
         }
         state.end_state = end_state;

@@ -4,13 +4,13 @@ use crate::harness::*;
 use std::io::ErrorKind;
 use std::ops::{ControlFlow, Range};
 use std::path::Path;
-use varve_archive::{FileEntry, Manifest};
+use varve_archive::{ArchivedLog, FileEntry, Manifest, Place};
 use varve_env::disk::{CrashMode, Disk, OpKind};
 use varve_storage::{
-    AppendError, Archive, ArchiveError, ArchivePart, BoundedRead, Entry, EntryKind, PartitionLog,
+    AppendError, Archive, ArchiveError, ArchivePart, Entry, EntryKind, PartitionLog, ReadError,
     ReadOnlyStorage, Severity, Storage, verify,
 };
-use varve_types::{Index, Limits, Offset, Timestamp};
+use varve_types::{Index, Limits, Offset, PartitionId, Timestamp};
 
 const CRASH_MODES: [CrashMode; 3] = [CrashMode::SyncedOnly, CrashMode::Torn, CrashMode::ProcessOnly];
 
@@ -53,16 +53,17 @@ fn delete_tail(world: &World, log: &PartitionLog) {
 
 fn offsets(archive: &Archive, manifest: &Manifest, from: u64) -> Result<Vec<u64>, ArchiveError> {
     let mut offsets: Vec<u64> = Vec::new();
-    loop {
-        let next = Offset::new(offsets.last().map_or(from, |last| last + 1));
-        let BoundedRead::Batches(batches) = archive.read(manifest, next, Offset::MAX, 400)? else {
-            panic!("too large")
-        };
-        if batches.is_empty() {
-            return Ok(offsets);
+    for file in manifest.files() {
+        loop {
+            let next = Offset::new(offsets.last().map_or(from, |last| last + 1));
+            let batches = archive.with_file(file, |reader| reader.read_for_compaction(next, 400))?;
+            if batches.is_empty() {
+                break;
+            }
+            offsets.extend(batches.iter().map(|(stored, _)| stored.batch.base_offset().get()));
         }
-        offsets.extend(batches.iter().map(|stored| stored.batch.base_offset().get()));
     }
+    Ok(offsets)
 }
 
 /// Flips a bit of the record at this offset in the first archive file.
@@ -74,7 +75,7 @@ fn damage_record(world: &World, offset: u64) {
     world.disk.flip(&path, position as u64, 1).unwrap();
 }
 
-/// The offsets of the archive's batches, its missing offsets, and the offset at which the tail continues.
+/// The offsets of the archive's batches, the offsets that are not on the disk, and the offset at which the tail continues.
 fn read_offline(world: &World) -> (Vec<u64>, Vec<u64>, u64) {
     let storage = ReadOnlyStorage::open(&world.disk, Path::new(DIR)).unwrap();
     let mut found = Vec::new();
@@ -82,7 +83,9 @@ fn read_offline(world: &World) -> (Vec<u64>, Vec<u64>, u64) {
     let mut visit = |part| {
         match part {
             ArchivePart::Batch(_, wanted) => found.extend(wanted.start.get()..wanted.end.get()),
-            ArchivePart::Missing(range) => missing.extend(range.start.get()..range.end.get()),
+            ArchivePart::Missing(range) | ArchivePart::InStore(range, _) => {
+                missing.extend(range.start.get()..range.end.get())
+            }
         }
         ControlFlow::Continue(())
     };
@@ -118,26 +121,10 @@ fn malformed_changes_and_compacted_batches_are_not_appended() {
     let (_storage, log) = world.open_log();
     let no_change = Entry { kind: EntryKind::Archive, ..command(1, 0, b"no change") };
     let compacted = batch(0, 3, 0).retain(&Limits::default(), |record| record.offset.get() != 1);
-    for entry in [no_change, Entry::batch(id(1, 0), time(0), compacted.unwrap().unwrap())] {
+    let no_import = Entry { kind: EntryKind::Import, ..no_change.clone() };
+    for entry in [no_change, no_import, Entry::batch(id(1, 0), time(0), compacted.unwrap().unwrap())] {
         assert!(matches!(submit(&log, vec![entry]), Err(AppendError::Malformed { .. })));
     }
-}
-
-#[test]
-fn reads_and_searches_continue_in_the_next_file() {
-    let world = World::new(1);
-    let (_storage, log) = filled(&world);
-    compact(&world, &log, 0..4, &[0, 1]);
-    compact(&world, &log, 4..10, &[6, 7, 8]);
-    let archive = log.archive();
-    let manifest = log.end_state().manifest;
-    assert_eq!(offsets(&archive, &manifest, 1).unwrap(), [1, 6, 7, 8]);
-    assert_eq!(archive.offset_at_time(&manifest, Offset::new(2), time(1)).unwrap(), Some(Offset::new(6)));
-    assert_eq!(archive.offset_at_time(&manifest, Offset::new(0), time(10)).unwrap(), None);
-    let found = archive.offset_at_create_time(&manifest, Offset::new(0), Timestamp::new(8)).unwrap();
-    assert_eq!(found.unwrap().offset, Offset::new(7));
-    assert_eq!(archive.max_create_time(&manifest, Offset::new(0)).unwrap().unwrap().offset, Offset::new(8));
-    assert_eq!(archive.max_create_time(&manifest, Offset::new(9)).unwrap(), None);
 }
 
 #[test]
@@ -328,4 +315,130 @@ fn replaced_files_and_the_tail_stand_in_for_a_file_that_was_not_fetched() {
     world.close(storage, log);
     assert_eq!(read_offline(&world), (vec![2, 5, 9], vec![], 10));
     assert_eq!(severities(&world), [Severity::Note, Severity::Note]);
+}
+
+/// The import of the offsets 2 to 9 in one file, and this file.
+fn import(index: u64, place: Place) -> (Entry, (FileEntry, Vec<u8>)) {
+    let source = World::new(2);
+    let (_storage, log) = filled(&source);
+    let (file, bytes) = build_file(&log, 0..10, &[0, 5, 9]);
+    let files = vec![FileEntry { place, ..file }];
+    let archived = ArchivedLog::new(Offset::new(2), Offset::new(10), Offset::new(0), files).unwrap();
+    (Entry::import(id(1, index), &archived), (file, bytes))
+}
+
+#[test]
+fn the_tail_continues_after_an_import_whatever_the_power_does() {
+    let entries =
+        vec![blank(0), import(1, Place::Backup).0, blank(2), entry(3, 2), import(4, Place::Local).0];
+    for mode in CRASH_MODES {
+        for steps in 0.. {
+            let mut world = World::new(steps);
+            let (storage, log) = world.open_log();
+            world.disk.halt_after(steps);
+            let ack = submit(&log, entries.clone()).unwrap();
+            world.run();
+            world.crash(mode, Some(storage), Some(log));
+            let (_storage, log) = world.open_log();
+            let count = all_entries(&log).len();
+            assert_eq!(log.tail_start().get(), if count > 1 { 10 } else { 0 }, "{mode:?}, {steps} steps");
+            if !matches!(take(&ack), Some(Ok(()))) {
+                continue;
+            }
+            let state = log.end_state();
+            assert_eq!((count, state.log_start_offset.get(), state.manifest.version()), (5, 2, 1));
+            assert_eq!(state.manifest.files()[0].place, Place::Backup, "the second import has no effect");
+            assert_eq!(all_batches(&log), [(10, 2)]);
+            assert!(matches!(log.read(Offset::new(9), Offset::MAX, 1), Err(ReadError::Trimmed { .. })));
+            assert_eq!(log.offset_at_time(Timestamp::new(0)).unwrap(), Some(Offset::new(10)));
+            let created = log.offset_at_create_time(Timestamp::new(0), Offset::MAX).unwrap();
+            assert_eq!(created.unwrap().offset, Offset::new(10));
+            assert_eq!(log.segments()[1].base_offset, Offset::new(10));
+            break;
+        }
+    }
+}
+
+#[test]
+fn a_truncation_takes_an_import_back() {
+    let world = World::new(1);
+    let (storage, log) = world.open_log();
+    append(&world, &log, vec![blank(0), import(1, Place::Backup).0, blank(2), entry(3, 2)]);
+    truncate(&world, &log, Some(1)).unwrap();
+    assert_eq!((log.tail_start().get(), log.next_offset().get()), (10, 10));
+    truncate(&world, &log, Some(0)).unwrap();
+    assert_eq!(*log.end_state().manifest, Manifest::default());
+    append(&world, &log, vec![entry(1, 3)]);
+    assert_eq!(all_batches(&log), [(0, 3)]);
+    world.close(storage, log);
+    assert_eq!(all_batches(&world.open_log().1), [(0, 3)]);
+}
+
+#[test]
+fn imported_records_are_damage_only_if_they_should_be_on_the_disk() {
+    for (place, is_stored, expected) in [
+        (Place::Backup, false, vec![]),
+        (Place::Local, false, vec![Severity::Damage]),
+        (Place::Local, true, vec![]),
+    ] {
+        let world = World::new(1);
+        let (storage, log) = world.open_log();
+        let (import, built) = import(1, place);
+        append(&world, &log, vec![blank(0), import, entry(2, 1)]);
+        if is_stored {
+            store(&log.archive(), &built).unwrap();
+        }
+        world.close(storage, log);
+        let read = if is_stored { (vec![5, 9], vec![], 10) } else { (vec![], (2..10).collect(), 10) };
+        assert_eq!((read_offline(&world), severities(&world)), (read, expected));
+    }
+}
+
+#[test]
+fn a_file_that_has_moved_to_a_store_is_deleted() {
+    let world = World::new(1);
+    let (_storage, log) = filled(&world);
+    let file = compact(&world, &log, 0..10, &[9]);
+    let mut change = change_to(&FileEntry { place: Place::Remote { upload: 1 }, ..file }, 0);
+    change.version = 1;
+    append(&world, &log, vec![Entry::archive(id(1, 12), time(12), &change)]);
+    log.archive().remove_replaced(&log.end_state().manifest, Offset::new(0)).unwrap();
+    assert!(world.files(".archive").is_empty());
+}
+
+#[test]
+fn a_file_is_copied_if_it_cannot_be_linked() {
+    let world = World::new(1);
+    let (storage, log) = filled(&world);
+    let file = compact(&world, &log, 0..10, &[2, 5, 9]);
+    let branch = storage.create_partition(PartitionId::new(2), world.config.clone()).unwrap();
+    world.disk.fail_nth(OpKind::Link, 0, ErrorKind::Unsupported);
+    assert!(branch.archive().link(&file).unwrap() && branch.archive().has(&file));
+}
+
+#[test]
+fn a_linked_file_needs_no_space_and_outlives_its_source() {
+    let mut world = World::new(1);
+    let (storage, log) = filled(&world);
+    let file = compact(&world, &log, 0..10, &[2, 5, 9]);
+    let part = FileEntry { end: Offset::new(6), ..file };
+    let branch_id = PartitionId::new(2);
+    let branch = storage.create_partition(branch_id, world.config.clone()).unwrap();
+    let available_bytes = |world: &World| world.disk.space(Path::new(DIR)).unwrap().available_bytes;
+    let before = available_bytes(&world);
+    assert!(branch.archive().link(&part).unwrap() && branch.archive().link(&part).unwrap());
+    assert_eq!(available_bytes(&world), before);
+
+    branch.archive().mark_damaged(&part, "a test");
+    assert!(!branch.archive().link(&part).unwrap());
+    log.archive().mark_damaged(&file, "a test");
+    assert!(!branch.archive().link(&file).unwrap());
+
+    drop(branch);
+    world.crash(CrashMode::SyncedOnly, Some(storage), Some(log));
+    let storage = world.open();
+    storage.remove_partition(PARTITION).unwrap();
+    let branch = storage.open_partition(branch_id, world.config.clone()).unwrap();
+    let read = branch.archive().with_file(&part, |reader| reader.read_for_compaction(part.start, usize::MAX));
+    assert_eq!(read.unwrap().len(), 2);
 }

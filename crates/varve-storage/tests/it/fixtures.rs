@@ -12,7 +12,7 @@ use varve_env::disk::{CrashMode, Disk, OpenMode};
 use varve_storage::{Entry, EntryKind, ProducerCheck, Severity, verify};
 use varve_types::{BatchBuilder, Compression, Index, Offset, ProducerEpoch, ProducerId, Sequence, Timestamp};
 
-/// All kinds of entries in two segments, with a truncation, an archive file, votes, an identity and a snapshot.
+/// All kinds of entries but an import in two segments, with a truncation, an archive file, votes, an identity and a snapshot.
 fn history(clean: bool) -> World {
     let mut world = World::new(1);
     let (storage, log) = world.open_log();
@@ -147,7 +147,10 @@ fn check(storage: &varve_storage::Storage, log: &varve_storage::PartitionLog) {
     assert_eq!(state.log_start_offset, Offset::new(2));
     assert_eq!(state.membership.unwrap().body, "1, 2, 3");
     assert_eq!(state.last_append_time, time(8));
-    let archived = log.archive().read(&state.manifest, Offset::new(3), Offset::MAX, usize::MAX).unwrap();
+    let archived = log
+        .archive()
+        .with_file(&state.manifest.files()[0], |file| file.read(Offset::new(3), Offset::MAX, usize::MAX))
+        .unwrap();
     assert_eq!(archived, log.read_within(Offset::new(3), Offset::new(4), usize::MAX).unwrap());
     let again = log.check_producer(ProducerId::new(9), ProducerEpoch::new(2), Sequence::new(1), 1);
     assert!(matches!(again, ProducerCheck::Duplicate { index, .. } if index == Index::new(4)));

@@ -16,9 +16,9 @@ use varve_api::v1::{self, Server, ServerState};
 use varve_client::types::NodeId;
 use varve_types::{Reason, TopicName};
 
-use super::completion;
 use super::connection::{Connection, REQUESTS_AT_ONCE};
 use super::watch::WatchArgs;
+use super::{backup, completion};
 use crate::cli::{ConnectArgs, Verbosity, topic_name};
 use crate::failure::{Exit, Failure};
 use crate::output::Column::{Number, State, Text};
@@ -111,6 +111,8 @@ pub(crate) enum ClusterCommand {
     Readmit(ReadmitArgs),
     /// Keep the replicas of a server in place during planned work
     Maintenance(MaintenanceArgs),
+    /// Set or show the store to which topics with remote storage move their old records
+    Archive(backup::ArchiveArgs),
     /// Create a cluster from servers that were started without --bootstrap
     Init(InitArgs),
 }
@@ -269,6 +271,7 @@ pub(crate) async fn run(command: ClusterCommand, verbosity: Verbosity) -> Result
         ClusterCommand::Decommission(args) => decommission(args, verbosity).await,
         ClusterCommand::Readmit(args) => readmit(args, verbosity).await,
         ClusterCommand::Maintenance(args) => maintenance(args, verbosity).await,
+        ClusterCommand::Archive(args) => backup::archive(args, verbosity).await,
         ClusterCommand::Init(args) => init(args, verbosity).await,
     }
 }

@@ -13,7 +13,9 @@ use varve_client::ConsumedBatch;
 use varve_env::Env;
 use varve_env::disk::{Disk, SalvageDisk};
 use varve_server::offline::{Metadata, StoredOffsets, TopicSettings, read_metadata};
-use varve_storage::{ArchivePart, Entry, EntryKind, Finding, ReadOnlyStorage, Severity, nested_data_dirs};
+use varve_storage::{
+    ArchivePart, Entry, EntryKind, Finding, Place, ReadOnlyStorage, Severity, nested_data_dirs,
+};
 use varve_types::{Batch, Offset, PartitionId, Timestamp, TopicName};
 
 use crate::cli::{Verbosity, topic_name};
@@ -38,7 +40,8 @@ If several servers have a replica of a partition, export the one with the highes
 has all committed records that the others have. Records before the offset COMMITTED were committed. Later ones are exported too, because \
 they may have been acknowledged.
 
-If files are damaged, the command reports the missing offsets, exports all other records, and exits with 9.";
+If files are damaged, the command reports the missing offsets, exports all other records, and exits with 9. Records that are \
+only in an object store or a backup are not exported: the command reports their offsets, and exits with 5.";
 
 /// Arguments of `export`.
 #[derive(Debug, Args)]
@@ -78,6 +81,12 @@ pub(crate) fn run(args: &ExportArgs, verbosity: Verbosity) -> Result<(), Failure
         let hint = "the data directory of another server may have what is missing";
         return Err(Failure::new(Exit::Unhealthy, message).hint(hint));
     }
+    if directory.is_incomplete.get() {
+        let message =
+            format!("only the records in {} were exported: others are in a store", directory.path.display());
+        let hint = "read them from a running cluster with `varve consume`, or restore a backup";
+        return Err(Failure::new(Exit::NotFound, message).hint(hint));
+    }
     Ok(())
 }
 
@@ -90,6 +99,8 @@ struct Directory<'a> {
     metadata: Metadata,
     /// Whether damage was found.
     is_damaged: Cell<bool>,
+    /// Whether records were left out because they are in a store.
+    is_incomplete: Cell<bool>,
     verbosity: Verbosity,
 }
 
@@ -114,7 +125,7 @@ impl<'a> Directory<'a> {
             let message = format!("cannot read the names of the topics in {}: {error}", path.display());
             Failure::new(Exit::Unhealthy, message).hint(other_server)
         })?;
-        Ok(Self { path, storage, replicas, metadata, is_damaged, verbosity })
+        Ok(Self { path, storage, replicas, metadata, is_damaged, is_incomplete: Cell::new(false), verbosity })
     }
 
     /// Prints the topics with their settings, and the partitions in the directory.
@@ -242,6 +253,7 @@ impl<'a> Directory<'a> {
         let mut report_file = |finding: Finding| report_finding(&finding, &self.is_damaged);
         // All records before this offset were printed, or reported as missing.
         let mut expected = log_start_offset;
+        let mut in_stores: Vec<(Range<Offset>, &str)> = Vec::new();
         let mut write_part = |part: ArchivePart| match part {
             ArchivePart::Batch(stored, wanted) => {
                 expected = wanted.end;
@@ -252,8 +264,32 @@ impl<'a> Directory<'a> {
                 report_missing(missing.start, missing.end);
                 ControlFlow::Continue(())
             }
+            ArchivePart::InStore(offsets, place) => {
+                expected = offsets.end;
+                let store = match place {
+                    Place::Backup => "the backup from which the topic was restored",
+                    Place::Local | Place::Remote { .. } => "the object store of the cluster",
+                };
+                match in_stores.last_mut() {
+                    Some((last, last_store)) if last.end == offsets.start && *last_store == store => {
+                        last.end = offsets.end;
+                    }
+                    _ => in_stores.push((offsets, store)),
+                }
+                ControlFlow::Continue(())
+            }
         };
-        match self.storage.read_archive(id, &mut write_part, &mut report_file) {
+        let archive = self.storage.read_archive(id, &mut write_part, &mut report_file);
+        for (Range { start, end }, store) in in_stores {
+            let last = end.prev().unwrap_or_default();
+            self.is_incomplete.set(true);
+            // Also with `--quiet`, like damage.
+            let _ = writeln!(
+                stderr(),
+                "not exported: topic {topic} partition {partition}: the records at offsets {start} to {last} are in {store}"
+            );
+        }
+        match archive {
             Ok(ControlFlow::Continue(tail_start)) => expected = tail_start,
             Ok(ControlFlow::Break(())) => return written,
             Err(error) => report(&error.to_string()),
@@ -390,6 +426,9 @@ fn setting_flags(settings: &TopicSettings) -> String {
             .map(|ratio| format!("--min-cleanable-dirty-ratio {}", ratio.get())),
         time("delete-retention", settings.delete_retention_ms),
         time("segment-age", settings.segment_ms),
+        settings.remote_storage.map(|is_on| format!("--remote-storage={is_on}")),
+        time("local-retention", settings.local_retention_ms),
+        settings.local_retention_bytes.map(|bytes| format!("--local-retention-bytes {bytes}")),
     ];
     flags.into_iter().flatten().collect::<Vec<_>>().join(" ")
 }

@@ -16,13 +16,15 @@ use varve_types::{Reason, Timestamp, TopicName, meta};
 
 use self::describe::{TopicDescription, TopicRow};
 use crate::cli::{ConnectArgs, Verbosity, topic_name};
-use crate::commands::completion;
 use crate::commands::connection::{Connection, REQUESTS_AT_ONCE};
 use crate::commands::watch::WatchArgs;
+use crate::commands::{backup, completion};
 use crate::config::settings::REPLICATION_FACTOR_MAX;
 use crate::failure::{Exit, Failure};
 use crate::output::Column::{Number, State, Text};
-use crate::output::{Format, Output, any_format, is_interactive, one_line, print_error, table_json_or_jsonl};
+use crate::output::{
+    Format, Output, any_format, is_interactive, one_line, or_dash, print_error, table_json_or_jsonl,
+};
 use crate::text::{number_from, number_in, parse_bytes, parse_ms, parse_ratio, plural};
 use crate::time::{format_time, now_ms};
 
@@ -33,6 +35,7 @@ const LEADER_PROGRESS_TIMEOUT: Duration = Duration::from_secs(5);
 const CREATE_EXAMPLES: &str = "\
 Examples:
   varve topic create events --partitions 4 --replication-factor 3 --retention-age 7d
+  varve topic create clicks --remote-storage --local-retention 6h
   varve topic create users --cleanup-policy compact";
 const ALTER_EXAMPLES: &str = "\
 Examples:
@@ -57,6 +60,8 @@ pub(crate) enum TopicCommand {
     Describe(DescribeArgs),
     /// Change the settings or the number of replicas of a topic, or add partitions
     Alter(AlterArgs),
+    /// Create a topic that starts with the records of another one, and shares their files
+    Branch(backup::BranchArgs),
     /// Delete a topic with all its records. This cannot be undone
     Delete(DeleteArgs),
     /// Delete the oldest records of a topic. This cannot be undone
@@ -172,6 +177,7 @@ pub(crate) async fn run(command: TopicCommand, verbosity: Verbosity) -> Result<(
         TopicCommand::List(args) => list(args, verbosity).await,
         TopicCommand::Describe(args) => describe(args).await,
         TopicCommand::Alter(args) => alter(args, verbosity).await,
+        TopicCommand::Branch(args) => backup::branch(args, verbosity).await,
         TopicCommand::Delete(args) => delete(args, verbosity).await,
         TopicCommand::Trim(args) => trim(args, verbosity).await,
     }
@@ -217,7 +223,13 @@ async fn list(args: ListArgs, verbosity: Verbosity) -> Result<(), Failure> {
     if args.wide {
         columns.extend([Number("RECORDS"), Number("SIZE"), State("STATE")]);
     }
-    Output::new().print_table(args.output, &rows, &columns, TopicRow::cells)?;
+    let has_origins = rows.iter().any(|row| row.origin_cell().is_some());
+    if has_origins {
+        columns.push(Text("ORIGIN"));
+    }
+    Output::new().print_table(args.output, &rows, &columns, |row| {
+        row.cells().into_iter().chain(has_origins.then(|| or_dash(row.origin_cell())))
+    })?;
     if rows.is_empty() && args.output == Format::Table {
         verbosity.status(&connection.explain_empty("topics"));
     }
@@ -439,6 +451,18 @@ struct TopicSettingArgs {
     /// Age at which records can be compacted although their segment is not complete [default: 1m]
     #[arg(long, value_name = "TIME", value_parser = or_default(parse_ms))]
     segment_age: Option<Setting>,
+    /// Move old records to the store of the cluster (`varve cluster archive`). With =false, no further records move
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[arg(value_parser = or_default(|text| text.parse::<bool>().map_err(|_| "use true or false".to_owned())))]
+    remote_storage: Option<Setting<bool>>,
+    /// With remote storage: age at which records move to the store. 0 is no limit [default: 1d, unless
+    /// --local-retention-bytes is set]
+    #[arg(long, value_name = "TIME", value_parser = or_default(parse_ms))]
+    local_retention: Option<Setting>,
+    /// With remote storage: size on the disks beyond which the oldest records of a partition move to the store
+    /// [default: no limit]
+    #[arg(long, value_name = "SIZE", value_parser = or_default(parse_bytes))]
+    local_retention_bytes: Option<Setting>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -486,6 +510,9 @@ impl TopicSettingArgs {
             min_cleanable_dirty_ratio: self.min_cleanable_dirty_ratio.and_then(Setting::value),
             delete_retention_ms: value(self.delete_retention),
             segment_ms: value(self.segment_age),
+            remote_storage: self.remote_storage.and_then(Setting::value),
+            local_retention_ms: value(self.local_retention),
+            local_retention_bytes: value(self.local_retention_bytes),
         }
     }
 
@@ -502,6 +529,9 @@ impl TopicSettingArgs {
             ("min_cleanable_dirty_ratio", self.min_cleanable_dirty_ratio == Some(Setting::Default)),
             ("delete_retention_ms", self.delete_retention == Some(Setting::Default)),
             ("segment_ms", self.segment_age == Some(Setting::Default)),
+            ("remote_storage", self.remote_storage == Some(Setting::Default)),
+            ("local_retention_ms", self.local_retention == Some(Setting::Default)),
+            ("local_retention_bytes", self.local_retention_bytes == Some(Setting::Default)),
         ];
         let reset = settings.into_iter().filter(|(_, is_default)| *is_default);
         reset.map(|(field, _)| field.to_owned()).collect()

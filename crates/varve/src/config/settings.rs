@@ -71,9 +71,13 @@ pub(crate) struct NodeSettings {
     /// several times
     #[arg(long, value_name = "SIZE", default_value = "16MiB", value_parser = parse_bytes)]
     pub(crate) compaction_memory: u64,
-    /// Bytes per second for compaction, and for copying and verifying its files; at least 1MiB
+    /// Bytes per second for compaction, for uploads to object stores and backups, and for copying and verifying
+    /// archive files; at least 1MiB
     #[arg(long, value_name = "SIZE", default_value = "64MiB", value_parser = parse_bytes)]
-    pub(crate) compaction_rate: u64,
+    pub(crate) archive_rate: u64,
+    /// Memory for records that are read from an object store, at least 32MiB. It is only used by such reads
+    #[arg(long, value_name = "SIZE", default_value = "128MiB", value_parser = parse_bytes)]
+    pub(crate) remote_cache: u64,
 }
 
 /// Addresses on which the node listens, and at which others reach it.

@@ -9,7 +9,7 @@ use std::time::Instant;
 use serde_json::Value;
 
 use crate::support::{
-    DEADLINE, Finished, Process, Server, free_port, mode, run, run_with_input, unused_loopback, varve,
+    DEADLINE, Finished, Process, Server, free_port, mode, run, run_with_input, shell, unused_loopback, varve,
     wait_until,
 };
 
@@ -69,8 +69,7 @@ impl Dev {
     /// Runs the example command that contains this text.
     fn run_example(&self, what: &str) -> Finished {
         let command = self.lines.iter().find(|line| line.contains(what)).unwrap();
-        let mut shell = Command::new("sh");
-        run(shell.args(["-c", command.trim()]).stdin(Stdio::null()).env("XDG_CONFIG_HOME", &self.config))
+        run(shell(command.trim()).env("XDG_CONFIG_HOME", &self.config))
     }
 
     fn json(&self, args: &[&str]) -> Value {
@@ -296,8 +295,7 @@ fn a_cluster_serves_requests_after_the_leader_is_killed() {
     assert_eq!(levels.text().lines().count(), 2, "the other nodes answer: {}", levels.text());
     assert!(levels.stderr.contains("(advertise-addr)"), "{}", levels.stderr);
 
-    let mut shell = Command::new("sh");
-    let restarted = Server::start_command(shell.args(["-c", &format!("exec {}", command.trim())]));
+    let restarted = Server::start_command(&mut shell(&format!("exec {}", command.trim())));
     dev.run(&["cluster", "health", "--wait"]).ok();
     restarted.stop();
     dev.stop();
@@ -314,9 +312,8 @@ fn a_server_that_waits_for_the_others_is_not_ready() {
         dev.kill(name);
         dev.wait_for_line(&format!("{name} exited"));
     }
-    let mut shell = Command::new("sh");
-    shell.args(["-c", &format!("exec {}", command.trim())]).stdout(Stdio::null()).stderr(Stdio::null());
-    let alone = Process::spawn(&mut shell);
+    let mut restart = shell(&format!("exec {}", command.trim()));
+    let alone = Process::spawn(restart.stdout(Stdio::null()).stderr(Stdio::null()));
     let address = dev.address.split(',').next().unwrap();
     wait_until("the server says that it is not ready", || {
         let health = dev.run(&["health", "--server", address]);

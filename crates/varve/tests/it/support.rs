@@ -41,6 +41,11 @@ pub(crate) fn varve_with_open_files(files_max: u32, args: &[&str]) -> Command {
     without_variables(command, args)
 }
 
+/// Runs a line of the shell, like [`varve`] without the variables that configure the program.
+pub(crate) fn shell(line: &str) -> Command {
+    without_variables(Command::new("sh"), &["-c", line])
+}
+
 fn without_variables(mut command: Command, args: &[&str]) -> Command {
     for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("VARVE_")) {
         command.env_remove(name);

@@ -208,11 +208,15 @@ fn one_produce_is_one_trace_from_the_client_to_the_followers_disk() {
 }
 
 /// Metrics that exist only while there is a problem, a backlog or a pass of compaction.
-const OPTIONAL_METRICS: [&str; 6] = [
+const OPTIONAL_METRICS: [&str; 10] = [
+    "varve.backup.last_start",
     "varve.compaction.progress",
     "varve.disk.time_to_full",
     "varve.replica.lag",
     "varve.replica.lag.duration",
+    "varve.store.requests",
+    "varve.store.transferred",
+    "varve.store.up",
     "varve.stream.lag",
     "varve.stream.lag.duration",
 ];

@@ -97,6 +97,10 @@ spec:
             {{- with .Values.extraEnv }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
+          {{- with .Values.objectStorage.existingSecret }}
+          envFrom:
+            - secretRef: { name: {{ . | quote }} }
+          {{- end }}
           ports:
             - { name: grpc, containerPort: 8400 }
             - { name: gossip, containerPort: 8401 }

@@ -50,6 +50,8 @@ pub enum OpKind {
     SetLen,
     /// [`Disk::rename`].
     Rename,
+    /// [`Disk::hard_link`].
+    Link,
     /// [`Disk::remove_file`] and [`Disk::remove_dir_all`].
     Remove,
     /// [`Disk::create_dir_all`].
@@ -437,6 +439,12 @@ impl Disk for FaultyDisk {
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         self.begin(OpKind::Rename, from)?.tree.rename(from, to)
+    }
+
+    fn hard_link(&self, from: &Path, to: &Path) -> io::Result<()> {
+        let mut state = self.begin(OpKind::Link, to)?;
+        let inode = state.tree.file(from)?;
+        state.tree.create(to, Node::File(inode))
     }
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {

@@ -3,7 +3,7 @@
 use super::file::Inode;
 use super::{CrashMode, DirEntry};
 use crate::Entropy;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -124,11 +124,7 @@ impl DirectoryTree {
         self.commit(kept);
         self.unsynced.clear();
         self.live = self.durable.clone();
-        for node in self.live.values() {
-            if let Node::File(inode) = node {
-                inode.crash(mode, entropy);
-            }
-        }
+        self.inodes().for_each(|inode| inode.crash(mode, entropy));
     }
 
     pub(super) fn files(&self) -> Vec<PathBuf> {
@@ -137,7 +133,16 @@ impl DirectoryTree {
     }
 
     pub(super) fn used_bytes(&self) -> u64 {
-        self.live.values().map(Node::len_bytes).sum()
+        self.inodes().map(Inode::len_bytes).sum()
+    }
+
+    /// The current files in the order of their names. A file with several names occurs once.
+    fn inodes(&self) -> impl Iterator<Item = &Inode> {
+        let mut seen = BTreeSet::new();
+        self.live.values().filter_map(move |node| match node {
+            Node::File(inode) => seen.insert(Arc::as_ptr(inode)).then_some(&**inode),
+            Node::Dir => None,
+        })
     }
 
     /// Copies the trees. An inode that is in both remains shared.

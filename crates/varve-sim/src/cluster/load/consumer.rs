@@ -8,6 +8,7 @@ use crate::cluster::text::{INVALID, by_offset, value_of_record};
 use std::sync::Arc;
 use std::time::Duration;
 use varve_client::types::Offset;
+use varve_client::unstable::api::v1::ReadConsistency;
 use varve_client::{
     Client, ClientError, ConsumedBatch, Consumer, PartitionServer, PartitionServers, Picker, ReadFrom,
 };
@@ -115,6 +116,25 @@ pub(in crate::cluster) async fn read_replica(
         content.batches.push((batch.append_time.get(), batch.batch.as_bytes().to_vec()));
     }
     Ok(content)
+}
+
+/// Reads all values of a partition that gets no more records.
+pub(super) async fn read_all(
+    client: &Client,
+    topic: &str,
+    number: u32,
+) -> Result<Vec<Option<u64>>, ClientError> {
+    let end = client.unstable().get_tail(topic, number, ReadConsistency::Linearizable).await?.high_watermark;
+    let mut values = Vec::new();
+    if end == 0 {
+        return Ok(values);
+    }
+    let consumer = client.consumer(topic).partitions([number]).until_offset(Offset::new(end));
+    let mut consumer = consumer.retry_timeout(RETRY_TIMEOUT).heartbeat_interval(HEARTBEAT).build().await?;
+    while let Some(batch) = consumer.next_batch().await? {
+        values.extend(values_of(&batch, values.len() as u64));
+    }
+    Ok(values)
 }
 
 /// Picks only this server.

@@ -1,4 +1,5 @@
-//! Clients with linearizable reads: at random, they read the end offset of the log, or the next records.
+//! Clients with linearizable reads: at random, they read the end offset of the log, or the next records. With
+//! remote storage they also go back, so that they read from the store while faults occur.
 
 use super::producer::is_unexpected;
 use super::{Load, pause};
@@ -14,12 +15,18 @@ use varve_env::{Entropy, SeededEntropy};
 
 /// Maximum pause between two reads, in milliseconds.
 const PAUSE_MS_MAX: u64 = 250;
+/// With remote storage, a reader goes back before one of this many reads.
+const SEEKS_ONE_IN: u64 = 8;
 
 pub(super) async fn run(load: Load, client: Client, partition: TopicPartition, entropy: Rc<SeededEntropy>) {
-    let session = load.journal.session();
+    let mut session = load.journal.session();
     let mut next = 0;
     while load.end_of(partition).is_none() {
         pause(&*entropy, PAUSE_MS_MAX).await;
+        if load.plan.is_remote(partition) && entropy.below(SEEKS_ONE_IN) == 0 {
+            session = load.journal.session();
+            next = entropy.below(next + 1);
+        }
         let op = load.journal.begin(partition, Request::Read { session, linearizable: true });
         let read = if entropy.below(2) == 0 {
             read_tail(&client, partition).await

@@ -1,6 +1,7 @@
 //! The load: clients that append and read, and record the results.
 
 mod administrator;
+mod backup_operator;
 mod conditional_producer;
 mod consumer;
 mod group_member;
@@ -12,7 +13,7 @@ use super::clock::SkewedClock;
 use super::journal::{Journal, TopicPartition};
 use super::network::SimNetwork;
 use super::plan::Plan;
-use super::security::Certificates;
+use super::security::{BACKUP_OPERATOR, Certificates};
 use futures::future::LocalBoxFuture;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -22,9 +23,11 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use varve_client::Client;
 use varve_client::unstable::UnstableOptions;
+use varve_env::store::MemoryStores;
 use varve_env::telemetry::Telemetry;
 use varve_env::{Blocking, Entropy, Env, SeededEntropy, TaskSpawn};
 
+pub(super) use backup_operator::check_copies;
 pub(super) use consumer::read_replica;
 pub(super) use producer::probe;
 
@@ -42,12 +45,14 @@ pub(super) struct Load {
     pub(super) journal: Journal,
     seed: u64,
     certificates: Option<Certificates>,
+    stores: MemoryStores,
     /// Whether clients must start no more appends.
     is_over: Rc<Cell<bool>>,
-    /// The number of tasks that append.
+    /// The number of tasks that append, or make copies.
     appending: Rc<Cell<usize>>,
     /// The final ends of the partitions, where consumers stop.
     ends: Rc<RefCell<BTreeMap<TopicPartition, u64>>>,
+    copies: Rc<RefCell<backup_operator::Copies>>,
 }
 
 impl Load {
@@ -56,15 +61,18 @@ impl Load {
         plan: &Rc<Plan>,
         journal: &Journal,
         certificates: Option<Certificates>,
+        stores: MemoryStores,
     ) -> Self {
         Self {
             plan: Rc::clone(plan),
             journal: journal.clone(),
             seed,
             certificates,
+            stores,
             is_over: Rc::default(),
             appending: Rc::default(),
             ends: Rc::default(),
+            copies: Rc::default(),
         }
     }
 
@@ -121,6 +129,11 @@ impl Load {
         }
         let entropy = SeededEntropy::new(self.seed ^ ((host as u64) << 48) ^ 0x6772);
         tasks.spawn_local(group_member::run(self.clone(), client.clone(), entropy));
+        if host == 0 && self.plan.backs_up {
+            let client = self.connect(102, BACKUP_OPERATOR).await?;
+            let operator = backup_operator::run(self.clone(), client, SeededEntropy::new(self.seed ^ 0x626B));
+            tasks.spawn_local(self.clone().append_after(Duration::ZERO, operator));
+        }
         if host == 1 {
             tasks.spawn_local(administrator::run(
                 self.clone(),

@@ -1,7 +1,10 @@
 //! Histories of compacted partitions. A value is written as `key * 100 + number`, and the number 0 is a deletion.
 
 use crate::check::generated::generate;
-use varve_sim::check::{Deletions, Event, Outcome, Request, Update, Violation, check, check_compacted};
+use varve_sim::check::{
+    Deletions, Event, Outcome, Request, Update, Violation, check, check_compacted, check_compacted_copy,
+    check_copy,
+};
 use varve_types::Offset;
 
 fn update_of(value: u64) -> Update {
@@ -137,4 +140,28 @@ fn an_expired_deletion_with_an_unknown_outcome_may_have_removed_its_key() {
     for value in [102, 300] {
         assert!(violations(&operations(value), &log, Deletions::Expire).contains(&removed), "{value}");
     }
+}
+
+#[test]
+fn a_copy_is_a_prefix_with_all_acknowledged_records() {
+    let log = [Some(101), Some(201), Some(102)];
+    let [min, max] = [2, 3].map(Offset::new);
+    assert_eq!(check_copy(&log, &log[..2], min), []);
+    assert_eq!(check_copy(&log, &log[..1], min), [Violation::CopyEnd { end: Offset::new(1), min, max }]);
+    let gap = Violation::CopyDiffers { offset: Offset::new(0), found: None, expected: Some(101) };
+    assert_eq!(check_copy(&log, &[None, Some(201)], min), [gap]);
+}
+
+#[test]
+fn a_compacted_copy_has_the_records_that_were_the_newest_at_its_end() {
+    let events = history(&[append(101, 0), unknown(201), append(102, 2), append(202, 3)]);
+    let log = [None, None, Some(102), Some(202)];
+    let check = |copy: &[Option<u64>]| {
+        check_compacted_copy(&events, &log, copy, Offset::new(1), update_of, Deletions::Kept)
+    };
+    assert_eq!(check(&[Some(101), Some(201)]), []);
+    assert_eq!(check(&[None, Some(201), Some(102)]), []);
+    assert_eq!(check(&[None, Some(201)]), [Violation::NewestRemoved { key: 1, offset: Offset::new(0) }]);
+    let invented = Violation::CopyDiffers { offset: Offset::new(1), found: Some(301), expected: None };
+    assert_eq!(check(&[Some(101), Some(301)]), [invented]);
 }

@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use serde::Serialize;
 use varve_api::time::ms_from_timestamp;
-use varve_api::v1::{Partition, PartitionArchive, Server, Topic, TopicSettings, TopicSummary};
+use varve_api::v1::{Partition, PartitionArchive, Server, Topic, TopicOrigin, TopicSettings, TopicSummary};
 use varve_console::display::topics::{
-    ReplicationCheck, cleanup_policy_name, describe_records, is_compacted, partition_records_cell,
-    records_cell, server_name, server_names, topic_bytes, topic_records, topic_state, uncompacted_cell,
+    ReplicationCheck, cleanup_policy_name, describe_origin, describe_records, is_compacted, is_restoring,
+    partition_records_cell, records_cell, server_name, server_names, topic_bytes, topic_records, topic_state,
+    uncompacted_cell, uses_store,
 };
 
 use crate::failure::Failure;
@@ -23,6 +24,8 @@ pub(crate) struct TopicRow {
     id: String,
     partitions: usize,
     replication_factor: u32,
+    origin: Option<OriginJson>,
+    incomplete: bool,
     #[serde(flatten)]
     details: Option<TopicDetails>,
 }
@@ -47,6 +50,8 @@ impl TopicRow {
             id: topic.id,
             partitions: topic.partitions as usize,
             replication_factor: topic.replication_factor,
+            origin: topic.origin.map(OriginJson::new),
+            incomplete: topic.incomplete,
             details: None,
         }
     }
@@ -64,8 +69,20 @@ impl TopicRow {
             id: topic.id,
             partitions: topic.partitions.len(),
             replication_factor: topic.replication_factor,
+            origin: topic.origin.map(OriginJson::new),
+            incomplete: topic.incomplete,
             details: Some(details),
         }
+    }
+
+    /// The origin in a few words, if the topic is a branch or was restored.
+    pub(crate) fn origin_cell(&self) -> Option<String> {
+        let origin = self.origin.as_ref()?;
+        let state = if self.incomplete { " (incomplete)" } else { "" };
+        Some(match &origin.backup {
+            Some(backup) => format!("backup {backup}{state}"),
+            None => format!("branch of {}{state}", origin.topic),
+        })
     }
 
     /// The name, the number of partitions and that of replicas, and the details if there are any.
@@ -83,6 +100,27 @@ impl TopicRow {
     }
 }
 
+/// The source of a branch or of a restored topic.
+#[derive(Debug, Serialize)]
+struct OriginJson {
+    topic: String,
+    /// `null` for a branch, as is `backup`.
+    store: Option<String>,
+    backup: Option<String>,
+    until_time: Option<String>,
+}
+
+impl OriginJson {
+    fn new(origin: TopicOrigin) -> Self {
+        Self {
+            topic: origin.topic,
+            store: Some(origin.store).filter(|store| !store.is_empty()),
+            backup: Some(origin.backup).filter(|backup| !backup.is_empty()),
+            until_time: origin.until_time.as_ref().and_then(ms_from_timestamp).map(format_time),
+        }
+    }
+}
+
 /// A topic in `topic describe`.
 #[derive(Debug, Serialize)]
 pub(crate) struct TopicDescription {
@@ -96,10 +134,22 @@ pub(crate) struct TopicDescription {
     /// The resulting settings.
     effective_settings: SettingsJson,
     partitions: Vec<PartitionRow>,
+    origin: Option<OriginJson>,
+    /// Whether the restore or branch that creates the topic has not finished.
+    incomplete: bool,
+    branches: Vec<String>,
+    /// The size of the files that the topic shares with its source and its branches.
+    shared_bytes: Option<u64>,
+    #[serde(skip)]
+    origin_lines: Vec<(&'static str, String)>,
     #[serde(skip)]
     summary: String,
     #[serde(skip)]
     is_compacted: bool,
+    #[serde(skip)]
+    uses_store: bool,
+    #[serde(skip)]
+    is_restoring: bool,
 }
 
 #[derive(Debug, Serialize)]
@@ -114,6 +164,9 @@ struct SettingsJson {
     delete_retention_ms: Option<u64>,
     segment_ms: Option<u64>,
     min_cleanable_dirty_ratio: Option<f64>,
+    remote_storage: Option<bool>,
+    local_retention_ms: Option<u64>,
+    local_retention_bytes: Option<u64>,
 }
 
 #[derive(Debug, Serialize)]
@@ -141,7 +194,7 @@ struct PartitionRow {
     /// The server that reported offsets and size: the leader, or another replica if the leader did not answer.
     seen_by: Option<u64>,
     term: Option<u64>,
-    /// `null` unless the topic is compacted, or has an archive from earlier compaction.
+    /// `null` unless the topic is compacted or has remote storage, or the partition has archive files.
     archive: Option<ArchiveJson>,
     #[serde(skip)]
     uncompacted: Option<String>,
@@ -149,7 +202,12 @@ struct PartitionRow {
 
 #[derive(Debug, Serialize)]
 struct ArchiveJson {
+    /// The size of the files on the disk.
     size_bytes: u64,
+    /// The size of the files in the cluster's store.
+    remote_bytes: u64,
+    /// The size of the files that are not copied from their backup yet.
+    restoring_bytes: u64,
     missing_files: u32,
     /// The size of the records that are not compacted yet.
     dirty_bytes: u64,
@@ -175,15 +233,22 @@ impl TopicDescription {
                 .iter()
                 .map(|partition| PartitionRow::new(topic, partition, servers, &replication))
                 .collect(),
+            origin: topic.origin.clone().map(OriginJson::new),
+            incomplete: topic.incomplete,
+            branches: topic.branches.clone(),
+            shared_bytes: topic.shared_bytes,
+            origin_lines: describe_origin(topic),
             summary: summary(topic),
             is_compacted: is_compacted(topic),
+            uses_store: uses_store(topic),
+            is_restoring: is_restoring(topic),
         }
     }
 
     /// Writes the description as text.
     pub(crate) fn write(&self, out: &mut Output) -> Result<(), Failure> {
         out.line(&self.summary)?;
-        let width = if self.is_compacted { 26 } else { 17 };
+        let width = if self.is_compacted || self.uses_store { 26 } else { 17 };
         out.line(&format!("  {:<width$} {}", "id", self.id))?;
         let mut settings: Vec<_> =
             self.settings.lines().into_iter().zip(self.effective_settings.lines()).collect();
@@ -195,6 +260,10 @@ impl TopicDescription {
                 .map(|(name, value)| (name, value.or_else(|| Some("no limit".into()))));
             settings.extend(self.settings.compaction_lines().into_iter().zip(effective));
         }
+        if self.uses_store {
+            settings
+                .extend(self.settings.remote_lines().into_iter().zip(self.effective_settings.remote_lines()));
+        }
         for ((name, own_value), (_, value)) in settings {
             let source = if own_value.is_none() { " (from the server)" } else { "" };
             let value = value.unwrap_or_else(|| "unknown".into());
@@ -203,6 +272,9 @@ impl TopicDescription {
         out.line(&format!("  {:<width$} {}", "replicas", self.replication_factor))?;
         if let Some(time) = &self.create_time {
             out.line(&format!("  {:<width$} {time}", "created"))?;
+        }
+        for (name, value) in &self.origin_lines {
+            out.line(&format!("  {name:<width$} {value}"))?;
         }
         out.line("")?;
         let mut columns = vec![
@@ -217,9 +289,11 @@ impl TopicDescription {
         if self.is_compacted {
             columns.extend([Number("ARCHIVE"), Number("UNCOMPACTED")]);
         }
+        columns.extend(self.uses_store.then_some(Number("IN STORE")));
+        columns.extend(self.is_restoring.then_some(Number("TO RESTORE")));
         columns.push(State("STATE"));
         let mut table = Table::new(&columns);
-        self.partitions.iter().for_each(|partition| table.row(partition.cells(self.is_compacted)));
+        self.partitions.iter().for_each(|partition| table.row(partition.cells(self)));
         table.write(out)
     }
 }
@@ -243,6 +317,9 @@ impl SettingsJson {
             delete_retention_ms: settings.delete_retention_ms,
             segment_ms: settings.segment_ms,
             min_cleanable_dirty_ratio: settings.min_cleanable_dirty_ratio,
+            remote_storage: settings.remote_storage,
+            local_retention_ms: settings.local_retention_ms,
+            local_retention_bytes: settings.local_retention_bytes,
         }
     }
 
@@ -256,6 +333,20 @@ impl SettingsJson {
             ("segment-bytes", self.segment_bytes.map(human_bytes)),
             ("record-bytes-max", self.record_bytes_max.map(human_bytes)),
             ("cleanup-policy", self.cleanup_policy.map(str::to_owned)),
+        ]
+    }
+
+    /// The settings of remote storage.
+    fn remote_lines(&self) -> [(&'static str, Option<String>); 3] {
+        let limit = |limit: u64, text: String| if limit == 0 { "no limit".into() } else { text };
+        let age = |ms: u64| limit(ms, human_duration(Duration::from_millis(ms)));
+        [
+            ("remote-storage", self.remote_storage.map(|is_on| is_on.to_string())),
+            ("local-retention", self.local_retention_ms.map(age)),
+            (
+                "local-retention-bytes",
+                self.local_retention_bytes.map(|bytes| limit(bytes, human_bytes(bytes))),
+            ),
         ]
     }
 
@@ -274,8 +365,16 @@ impl SettingsJson {
 
 impl ArchiveJson {
     fn new(archive: PartitionArchive) -> Self {
-        let PartitionArchive { size_bytes, missing_files, dirty_bytes, pass_percent } = archive;
-        Self { size_bytes, missing_files, dirty_bytes, pass_percent }
+        let PartitionArchive {
+            size_bytes,
+            missing_files,
+            dirty_bytes,
+            pass_percent,
+            remote_bytes,
+            restoring_bytes,
+            ..
+        } = archive;
+        Self { size_bytes, remote_bytes, restoring_bytes, missing_files, dirty_bytes, pass_percent }
     }
 }
 
@@ -307,7 +406,7 @@ impl PartitionRow {
         }
     }
 
-    fn cells(&self, is_compacted: bool) -> Vec<String> {
+    fn cells(&self, topic: &TopicDescription) -> Vec<String> {
         let mut cells = vec![
             self.partition.to_string(),
             or_dash(self.leader_name.as_ref()),
@@ -317,9 +416,15 @@ impl PartitionRow {
             or_dash(self.records.as_ref()),
             or_dash(self.size_bytes.map(human_bytes)),
         ];
-        if is_compacted {
+        if topic.is_compacted {
             cells.push(or_dash(self.archive.as_ref().map(|archive| human_bytes(archive.size_bytes))));
             cells.push(or_dash(self.uncompacted.as_ref()));
+        }
+        if topic.uses_store {
+            cells.push(or_dash(self.archive.as_ref().map(|archive| human_bytes(archive.remote_bytes))));
+        }
+        if topic.is_restoring {
+            cells.push(or_dash(self.archive.as_ref().map(|archive| human_bytes(archive.restoring_bytes))));
         }
         cells.push(self.state.clone());
         cells

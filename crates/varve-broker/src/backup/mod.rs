@@ -1,0 +1,86 @@
+//! Backups of the whole cluster in an object store, and restores from them.
+//!
+//! The node that gets a request coordinates it, and the leaders of the partitions move the records. `repository` has the
+//! layout of a store, which `docs/backup-format.md` describes. Start reading at `create`.
+
+mod create;
+mod plan;
+mod prune;
+mod repository;
+mod restore;
+mod verify;
+
+pub use restore::{RestoreRequest, Restored, RestoredTopic};
+
+use varve_types::Timestamp;
+
+/// How far a long request has come. The totals can grow while it runs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct BackupProgress {
+    /// The partitions that are finished.
+    pub partitions_done: u64,
+    /// All partitions of the request.
+    pub partitions_total: u64,
+    /// The bytes that were transferred.
+    pub bytes_done: u64,
+    /// An estimate of all bytes to transfer.
+    pub bytes_total: u64,
+}
+
+/// A complete backup.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BackupSummary {
+    /// Its id, such as `20261226T050000.123Z`. Later backups in a store have greater ids.
+    pub id: String,
+    /// The id of the cluster that has written it.
+    pub cluster: String,
+    /// When it began. It has all records that were acknowledged before.
+    pub started: Timestamp,
+    /// The names of its topics, in order.
+    pub topics: Vec<String>,
+    /// The number of partitions of all topics.
+    pub partitions: u64,
+    /// The number of consumer groups.
+    pub groups: u64,
+    /// The number of users.
+    pub users: u64,
+    /// The size of its files, including those that it shares with other backups.
+    pub size_bytes: u64,
+}
+
+/// The result of [`Broker::create_backup`](crate::Broker::create_backup).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BackupCreated {
+    /// The new backup.
+    pub backup: BackupSummary,
+    /// The size of the files that this run has uploaded.
+    pub uploaded_bytes: u64,
+    /// The number of these files.
+    pub uploaded_files: u64,
+}
+
+/// The result of [`Broker::verify_backup`](crate::Broker::verify_backup).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BackupVerified {
+    /// The backup that was read.
+    pub backup: BackupSummary,
+    /// The number of files that were checked.
+    pub files: u64,
+    /// The size of these files.
+    pub bytes: u64,
+    /// What is missing or damaged, in words. Empty if the backup is intact.
+    pub problems: Vec<String>,
+}
+
+/// The result of [`Broker::prune_backups`](crate::Broker::prune_backups).
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct BackupsPruned {
+    /// The ids of the backups that were removed, oldest first.
+    pub removed: Vec<String>,
+    /// The number of backups that remain.
+    pub kept: usize,
+    /// The number of files with records that were deleted.
+    pub files: u64,
+    /// The size of these files.
+    pub bytes: u64,
+}

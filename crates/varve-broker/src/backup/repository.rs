@@ -1,0 +1,530 @@
+//! Typed access to the objects of a backup store (`docs/backup-format.md`).
+//!
+//! Nothing in a store is trusted: each object has a size limit and a checksum. Calls are repeated a few times after a
+//! transient failure. An object counts as damaged (`DATA_LOSS`) only if two reads return the same wrong bytes.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use aws_lc_rs::digest;
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use bytes::Bytes;
+use futures::TryStreamExt;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use time::{Date, Month, OffsetDateTime};
+use tokio::time::sleep;
+use varve_controller::{TopicSettings, User};
+use varve_env::Blocking;
+use varve_env::store::{Object, ObjectStore, StoreError, StoreErrorKind, StoreUrl};
+use varve_replica::{ArchivedLog, BatchId, FileEntry, FileName};
+use varve_types::{ApiError, Offset, PartitionId, Reason, Timestamp, meta};
+
+use crate::backup::BackupSummary;
+use crate::broker::Broker;
+use crate::error::{invalid, quota, store_error};
+
+/// The directory of descriptions.
+pub(super) const BACKUPS: &str = "backups";
+/// The directory of the lists of files of partitions.
+pub(super) const LOGS: &str = "logs";
+/// The directory of archive files.
+pub(super) const FILES: &str = "files";
+/// The directory of [`Uploaded`], by cluster and partition.
+pub(super) const PROGRESS: &str = "progress";
+/// The directory of markers for files that have to be uploaded again.
+pub(super) const DAMAGED: &str = "damaged";
+
+/// Objects that one request reads or deletes at the same time.
+pub(super) const OBJECTS_AT_ONCE: usize = 4;
+
+/// Limit of a description, in bytes. Only millions of committed offsets come near it.
+const DESCRIPTION_BYTES_MAX: u64 = 256 * 1024 * 1024;
+
+/// Limit of a log and of a partition's progress, in bytes.
+const LOG_BYTES_MAX: u64 = 4 * 1024 * 1024;
+
+/// Limit of the objects in one directory.
+const OBJECTS_MAX: usize = 4_000_000;
+
+/// Bytes of a file that are read at a time.
+const PIECE_BYTES: u64 = 8 * 1024 * 1024;
+
+/// Attempts of one call, and reads of an object whose checksum is wrong.
+const ATTEMPTS_MAX: u32 = 5;
+
+/// The pause after the first failed attempt. It grows with each further one.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// The start of a JSON object in a store, with the version of the format. The checksum and the content follow.
+const JSON_START: &str = r#"{"version":1,"sha256":""#;
+const JSON_CONTENT: &str = r#"","content":"#;
+const JSON_END: &str = "}\n";
+
+/// Everything in a backup except the records.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Description {
+    pub(super) id: String,
+    pub(super) cluster: String,
+    pub(super) started: Timestamp,
+    /// In the order of their names.
+    pub(super) topics: Vec<SavedTopic>,
+    /// The consumer groups that have offsets, in the order of their names.
+    pub(super) groups: Vec<SavedGroup>,
+    pub(super) users: BTreeMap<String, User>,
+    /// The text of the policy of the server that has coordinated the backup.
+    pub(super) policy: Option<String>,
+    /// The text of its model, unless that is the default.
+    pub(super) model: Option<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct SavedTopic {
+    pub(super) name: String,
+    pub(super) replication_factor: u32,
+    pub(super) created_ms: Timestamp,
+    /// Whether a restore or a branch has created it. Its records can then be older than `created_ms`.
+    #[serde(default)]
+    pub(super) is_imported: bool,
+    pub(super) settings: TopicSettings,
+    /// In the order of their numbers.
+    pub(super) partitions: Vec<SavedPartition>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct SavedPartition {
+    /// Its id in the cluster that has written the backup.
+    pub(super) id: PartitionId,
+    /// The SHA-256 of its log, which [`Repository::log`] reads.
+    pub(super) log: String,
+    pub(super) log_start: Offset,
+    pub(super) end: Offset,
+    /// The size of its files.
+    pub(super) size_bytes: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct SavedGroup {
+    pub(super) name: String,
+    /// By the name of the topic.
+    pub(super) offsets: BTreeMap<String, Vec<SavedOffset>>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct SavedOffset {
+    /// The partition's number in its topic.
+    pub(super) partition: u32,
+    pub(super) offset: Offset,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(super) metadata: String,
+}
+
+impl Description {
+    /// The key of the description with this id.
+    pub(super) fn key(id: &str) -> String {
+        format!("{BACKUPS}/{id}.json")
+    }
+
+    /// The id in the key of a description; `None` for any other key.
+    pub(super) fn id_of_key(key: &str) -> Option<&str> {
+        let id = key.strip_prefix(BACKUPS)?.strip_prefix('/')?.strip_suffix(".json")?;
+        time_of_id(id).map(|_| id)
+    }
+
+    pub(super) fn partitions(&self) -> impl Iterator<Item = &SavedPartition> {
+        self.topics.iter().flat_map(|topic| &topic.partitions)
+    }
+
+    pub(super) fn summary(&self) -> BackupSummary {
+        BackupSummary {
+            id: self.id.clone(),
+            cluster: self.cluster.clone(),
+            started: self.started,
+            topics: self.topics.iter().map(|topic| topic.name.clone()).collect(),
+            partitions: self.partitions().count() as u64,
+            groups: self.groups.len() as u64,
+            users: self.users.len() as u64,
+            size_bytes: self.partitions().map(|saved| saved.size_bytes).fold(0, u64::saturating_add),
+        }
+    }
+}
+
+/// The files of a partition that the newest run has uploaded or reused. Offsets between them may be missing.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Uploaded {
+    /// It ends with its last file.
+    pub(super) log: ArchivedLog,
+    /// The batch that ends there. It identifies the history that the files belong to.
+    pub(super) last_batch: Option<BatchId>,
+}
+
+impl Uploaded {
+    pub(super) fn key(cluster: &str, partition: PartitionId) -> String {
+        format!("{PROGRESS}/{cluster}/{partition}")
+    }
+
+    /// Whether [`Uploaded::key`] can return this.
+    pub(super) fn is_key(key: &str) -> bool {
+        let parts: Vec<&str> = key.split('/').collect();
+        matches!(parts[..], [PROGRESS, cluster, partition]
+            if cluster.len() == 32
+                && cluster.bytes().all(|byte| byte.is_ascii_hexdigit())
+                && partition.parse::<u64>().is_ok())
+    }
+}
+
+/// [`Uploaded`] as it is stored.
+#[derive(Serialize, Deserialize)]
+struct StoredUploaded {
+    /// In Base64.
+    log: String,
+    last_batch: Option<BatchId>,
+}
+
+/// The size of an object, and when it was written according to the store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Listed {
+    pub(super) size_bytes: u64,
+    pub(super) modified_ms: i64,
+}
+
+/// A store with backups.
+#[derive(Debug)]
+pub(super) struct Repository {
+    url: StoreUrl,
+    store: Arc<dyn ObjectStore>,
+    blocking: Blocking,
+}
+
+impl Repository {
+    pub(super) fn open(broker: &Broker, url: &StoreUrl) -> Result<Self, ApiError> {
+        let store = broker.stores.open(url).map_err(store_error)?;
+        Ok(Self { url: url.clone(), store, blocking: broker.env.blocking })
+    }
+
+    pub(super) fn url(&self) -> &StoreUrl {
+        &self.url
+    }
+
+    /// The ids of all backups, oldest first.
+    pub(super) async fn ids(&self) -> Result<Vec<String>, ApiError> {
+        let listed = self.list(BACKUPS, |key| Description::id_of_key(key).map(str::to_owned)).await?;
+        Ok(listed.into_keys().collect())
+    }
+
+    /// The id for a backup that begins now. It is greater than all others, even if a clock was ahead before.
+    pub(super) async fn next_id(&self, now: Timestamp) -> Result<String, ApiError> {
+        let newest = self.ids().await?.last().and_then(|id| time_of_id(id));
+        let time = newest.map_or(now.get(), |newest| now.get().max(newest + 1));
+        id_of_time(time).ok_or_else(|| {
+            ApiError::new(Reason::Internal, format!("the time {time} is out of range: check the clocks"))
+        })
+    }
+
+    /// The description of a backup, or of the newest one.
+    ///
+    /// # Errors
+    /// `BACKUP_NOT_FOUND`; `DATA_LOSS`; the errors of a store.
+    pub(super) async fn description(&self, id: Option<&str>) -> Result<Description, ApiError> {
+        let not_found =
+            |what: &str| ApiError::new(Reason::BackupNotFound, format!("{} has {what}", self.url));
+        let id = match id {
+            Some(id) if time_of_id(id).is_some() => id.to_owned(),
+            Some(_) => return Err(invalid("backup", "an id has the form 20261226T050000.123Z")),
+            None => self.ids().await?.pop().ok_or_else(|| not_found("no backup: check the address"))?,
+        };
+        let key = Description::key(&id);
+        let missing = not_found(&format!("no backup {id}: list the backups for their ids"));
+        let decode = move |bytes: Bytes| decode_json(&bytes).filter(|found: &Description| found.id == id);
+        self.read(&key, DESCRIPTION_BYTES_MAX, decode).await?.ok_or(missing)
+    }
+
+    /// Writes a description. From then on the backup exists.
+    pub(super) async fn put_description(&self, description: Description) -> Result<(), ApiError> {
+        let key = Description::key(&description.id);
+        let bytes = self.blocking.run(move || encode_json(&description)).await;
+        if bytes.len() as u64 > DESCRIPTION_BYTES_MAX {
+            let message = "the consumer groups have too many offsets for a backup: delete unused groups";
+            return Err(quota("backup-description", message.to_owned()));
+        }
+        self.put(&key, bytes).await
+    }
+
+    /// The files of a partition.
+    ///
+    /// # Errors
+    /// `DATA_LOSS` if the log is missing or damaged; the errors of a store.
+    pub(super) async fn log(&self, partition: &SavedPartition) -> Result<ArchivedLog, ApiError> {
+        let name: FileName = partition.log.parse().map_err(|_| self.damage(LOGS, "has no such name"))?;
+        let key = format!("{LOGS}/{name}");
+        let SavedPartition { log_start, end, .. } = *partition;
+        let decode = move |bytes: Bytes| {
+            let log = (FileName::of(&bytes) == name).then(|| ArchivedLog::decode(bytes))??;
+            (log.log_start() == log_start && log.end() == end).then_some(log)
+        };
+        self.read(&key, LOG_BYTES_MAX, decode).await?.ok_or_else(|| self.damage(&key, "is missing"))
+    }
+
+    /// Writes the log of a partition, unless the store has it intact.
+    pub(super) async fn put_log(
+        &self,
+        id: PartitionId,
+        log: &ArchivedLog,
+    ) -> Result<SavedPartition, ApiError> {
+        let bytes = log.encode();
+        let saved = SavedPartition {
+            id,
+            log: FileName::of(&bytes).to_string(),
+            log_start: log.log_start(),
+            end: log.end(),
+            size_bytes: log.size_bytes(),
+        };
+        // Earlier backups may need this object, and a write that fails could destroy it.
+        match self.log(&saved).await {
+            Ok(_) => {}
+            Err(error) if error.reason == Reason::DataLoss => {
+                self.put(&format!("{LOGS}/{}", saved.log), bytes).await?;
+            }
+            Err(error) => return Err(error),
+        }
+        Ok(saved)
+    }
+
+    /// The progress with this key; `None` if it is missing or damaged.
+    pub(super) async fn uploaded(&self, key: &str) -> Result<Option<Uploaded>, ApiError> {
+        let decode = |bytes: Bytes| {
+            let StoredUploaded { log, last_batch } = decode_json(&bytes)?;
+            Some(Uploaded { log: ArchivedLog::decode(BASE64_STANDARD.decode(log).ok()?.into())?, last_batch })
+        };
+        match self.read(key, LOG_BYTES_MAX, decode).await {
+            Err(error) if error.reason == Reason::DataLoss => Ok(None),
+            read => read,
+        }
+    }
+
+    pub(super) async fn put_uploaded(&self, key: &str, uploaded: &Uploaded) -> Result<(), ApiError> {
+        let log = BASE64_STANDARD.encode(uploaded.log.encode());
+        self.put(key, encode_json(&StoredUploaded { log, last_batch: uploaded.last_batch })).await
+    }
+
+    /// Reads a whole file, and compares it with its entry.
+    ///
+    /// # Errors
+    /// `DATA_LOSS` if it is missing or damaged; the errors of a store.
+    pub(super) async fn check_file(&self, file: &FileEntry) -> Result<(), ApiError> {
+        let key = format!("{FILES}/{}", file.name);
+        let mut wrong = Vec::new();
+        for _ in 0..ATTEMPTS_MAX {
+            let (size_bytes, hash) = self.hash_object(&key, file.size_bytes).await?;
+            if size_bytes != file.size_bytes {
+                return Err(
+                    self.damage(&key, &format!("does not have its size of {} bytes", file.size_bytes))
+                );
+            } else if hash.as_ref() == file.name.0 {
+                return Ok(());
+            } else if wrong.contains(&hash.as_ref().to_vec()) {
+                return Err(self.damage(&key, "has a wrong checksum"));
+            }
+            wrong.push(hash.as_ref().to_vec());
+        }
+        Err(self.unreliable(&key))
+    }
+
+    /// The size and the SHA-256 of an object. Stops reading once the size exceeds `bytes_max`.
+    async fn hash_object(&self, key: &str, bytes_max: u64) -> Result<(u64, digest::Digest), ApiError> {
+        let mut hasher = digest::Context::new(&digest::SHA256);
+        let mut size_bytes = 0;
+        while size_bytes <= bytes_max {
+            let piece = self.get(key, size_bytes..size_bytes + PIECE_BYTES).await?;
+            let piece_bytes = piece.len() as u64;
+            size_bytes += piece_bytes;
+            let update = move || {
+                hasher.update(&piece);
+                hasher
+            };
+            hasher = self.blocking.run(update).await;
+            if piece_bytes < PIECE_BYTES {
+                break;
+            }
+        }
+        Ok((size_bytes, hasher.finish()))
+    }
+
+    async fn get(&self, key: &str, range: Range<u64>) -> Result<Bytes, ApiError> {
+        retry(|| self.store.get(key, range.clone())).await.map_err(|error| match error.kind {
+            StoreErrorKind::NotFound => self.damage(key, "is missing"),
+            _ => store_error(error),
+        })
+    }
+
+    /// The objects of a directory whose names are hashes.
+    pub(super) async fn list_hashes(&self, directory: &str) -> Result<BTreeMap<FileName, Listed>, ApiError> {
+        let name_of = |key: &str| {
+            let text = key.strip_prefix(directory)?.strip_prefix('/')?;
+            text.parse().ok().filter(|name: &FileName| name.to_string() == text)
+        };
+        self.list(directory, name_of).await
+    }
+
+    /// The objects of a directory, by what `recognize` returns for their keys. Others are left out.
+    pub(super) async fn list<K: Ord>(
+        &self,
+        directory: &str,
+        recognize: impl Fn(&str) -> Option<K>,
+    ) -> Result<BTreeMap<K, Listed>, ApiError> {
+        let list = || async {
+            let mut objects = self.store.list(directory);
+            let mut found = BTreeMap::new();
+            let mut count = 0;
+            while let Some(Object { key, size_bytes, modified_ms }) = objects.try_next().await? {
+                count += 1;
+                if count > OBJECTS_MAX {
+                    let message = format!(
+                        "{} has more than {OBJECTS_MAX} objects in {directory}/: use another store",
+                        self.url
+                    );
+                    return Err(StoreError { kind: StoreErrorKind::Invalid, message });
+                }
+                found.extend(recognize(&key).map(|name| (name, Listed { size_bytes, modified_ms })));
+            }
+            Ok(found)
+        };
+        retry(list).await.map_err(store_error)
+    }
+
+    /// Makes the next backup treat a file as absent.
+    pub(super) async fn mark_damaged(&self, name: FileName) -> Result<(), ApiError> {
+        self.put(&format!("{DAMAGED}/{name}"), Bytes::from_static(b"upload this file again\n")).await
+    }
+
+    pub(super) async fn unmark_damaged(&self, name: FileName) -> Result<(), ApiError> {
+        self.delete(format!("{DAMAGED}/{name}")).await
+    }
+
+    pub(super) async fn delete(&self, key: String) -> Result<(), ApiError> {
+        retry(|| self.store.delete(&key)).await.map_err(store_error)
+    }
+
+    async fn put(&self, key: &str, bytes: Bytes) -> Result<(), ApiError> {
+        retry(|| self.store.put_verified(key, bytes.clone())).await.map_err(store_error)
+    }
+
+    /// Reads and decodes an object; `None` if it does not exist.
+    async fn read<T: Send + 'static>(
+        &self,
+        key: &str,
+        bytes_max: u64,
+        decode: impl FnOnce(Bytes) -> Option<T> + Clone + Send + 'static,
+    ) -> Result<Option<T>, ApiError> {
+        let mut wrong = Vec::new();
+        for _ in 0..ATTEMPTS_MAX {
+            let bytes = match retry(|| self.store.get_all(key, bytes_max)).await {
+                Ok(bytes) => bytes,
+                Err(error) if error.kind == StoreErrorKind::NotFound => return Ok(None),
+                Err(error) if error.kind == StoreErrorKind::Corrupt => {
+                    return Err(self.damage(key, "is too large"));
+                }
+                Err(error) => return Err(store_error(error)),
+            };
+            let decode = decode.clone();
+            match self.blocking.run(move || decode(bytes.clone()).ok_or_else(|| FileName::of(&bytes))).await {
+                Ok(decoded) => return Ok(Some(decoded)),
+                Err(hash) if wrong.contains(&hash) => {
+                    return Err(self.damage(key, "is damaged, or a newer version has written it"));
+                }
+                Err(hash) => wrong.push(hash),
+            }
+        }
+        Err(self.unreliable(key))
+    }
+
+    pub(super) fn damage(&self, key: &str, problem: &str) -> ApiError {
+        ApiError::new(Reason::DataLoss, format!("{key} in {} {problem}", self.url))
+            .with(meta::FILE, key)
+            .with(meta::POSITION, 0)
+    }
+
+    fn unreliable(&self, key: &str) -> ApiError {
+        let message = format!("each read of {key} in {} returns other bytes: check the store", self.url);
+        ApiError::new(Reason::StoreUnavailable, message)
+    }
+}
+
+/// Repeats a call of a store while it fails in a way that may pass.
+async fn retry<T, F>(call: impl Fn() -> F) -> Result<T, StoreError>
+where
+    F: Future<Output = Result<T, StoreError>>,
+{
+    for attempt in 1..ATTEMPTS_MAX {
+        match call().await {
+            Err(StoreError { kind: StoreErrorKind::Unavailable | StoreErrorKind::Corrupt, .. }) => {}
+            result => return result,
+        }
+        sleep(RETRY_PAUSE * attempt).await;
+    }
+    call().await
+}
+
+fn encode_json(content: &impl Serialize) -> Bytes {
+    let content = serde_json::to_string(content).expect("the keys of all maps are strings");
+    format!("{JSON_START}{}{JSON_CONTENT}{content}{JSON_END}", FileName::of(content.as_bytes())).into()
+}
+
+fn decode_json<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
+    let text = str::from_utf8(bytes).ok()?.strip_prefix(JSON_START)?.strip_suffix(JSON_END)?;
+    let (checksum, content) = text.split_once(JSON_CONTENT)?;
+    let is_intact = FileName::of(content.as_bytes()).to_string() == checksum;
+    is_intact.then(|| serde_json::from_str(content).ok())?
+}
+
+/// The id for a time in milliseconds since 1970; `None` unless its year has four digits.
+fn id_of_time(unix_ms: i64) -> Option<String> {
+    let time = OffsetDateTime::from_unix_timestamp_nanos(i128::from(unix_ms) * 1_000_000).ok()?;
+    let (year, month, day) = time.to_calendar_date();
+    let month = u8::from(month);
+    let (hour, minute, second, ms) = time.to_hms_milli();
+    let id = format!("{year}{month:02}{day:02}T{hour:02}{minute:02}{second:02}.{ms:03}Z");
+    (1000..=9999).contains(&year).then_some(id)
+}
+
+/// The inverse of [`id_of_time`].
+pub(super) fn time_of_id(id: &str) -> Option<i64> {
+    let two_digits = |at: usize| id.get(at..at + 2)?.parse::<u8>().ok();
+    let month = Month::try_from(two_digits(4)?).ok()?;
+    let date = Date::from_calendar_date(id.get(..4)?.parse().ok()?, month, two_digits(6)?).ok()?;
+    let time = date.with_hms(two_digits(9)?, two_digits(11)?, two_digits(13)?).ok()?;
+    let unix_ms = time.assume_utc().unix_timestamp() * 1_000 + id.get(16..19)?.parse::<i64>().ok()?;
+    (id_of_time(unix_ms)? == id).then_some(unix_ms)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn id_is_the_time_in_one_form() {
+        assert_eq!(id_of_time(1_798_261_200_123).unwrap(), "20261226T050000.123Z");
+        assert_eq!(time_of_id("20261226T050000.123Z"), Some(1_798_261_200_123));
+        assert_eq!(id_of_time(i64::MAX), None);
+        for other in
+            ["", "20261226T050000.123Z/..", "20261326T050000.123Z", "20261226T050000.-12Z", "2026é226T"]
+        {
+            assert_eq!(time_of_id(other), None, "{other}");
+        }
+    }
+
+    #[test]
+    fn any_flipped_bit_of_a_json_object_is_detected() {
+        let bytes = encode_json(&[1, 2]);
+        assert_eq!(decode_json(&bytes), Some([1, 2]));
+        assert_eq!(serde_json::from_slice::<serde_json::Value>(&bytes).unwrap()["content"][1], 2);
+        for bit in 0..bytes.len() * 8 {
+            let mut damaged = bytes.to_vec();
+            damaged[bit / 8] ^= 1 << (bit % 8);
+            assert_eq!(decode_json::<[u8; 2]>(&damaged), None);
+        }
+    }
+}

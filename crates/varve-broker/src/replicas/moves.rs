@@ -1,0 +1,184 @@
+//! Moves the files of the partitions that this node leads: old records to the cluster's store, and restored ones out of
+//! their backup.
+//!
+//! This module only decides what runs when. [`Partition::move_file`] decides whether a file is due, and moves it.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures::FutureExt;
+use tokio::time::{Instant, sleep};
+use varve_env::LogLimiter;
+use varve_replica::{ArchiveWorkError, Partition, PlacePolicy};
+use varve_types::PartitionId;
+
+use crate::cluster::ClusterView;
+use crate::local_topics::{LocalTopics, PublishedTopics, Replica, Topic, TopicPartition};
+use crate::stores::NodeStores;
+
+/// Longest time between two searches for files that are due.
+const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(15);
+
+/// The longest pause after a failure, in intervals between two searches. The pause doubles up to this.
+const PAUSE_INTERVALS_MAX: u32 = 8;
+
+/// Shortest time between two log messages about failed moves.
+const FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Moves one file at a time in each [`Lane`]. Never returns.
+pub(crate) async fn move_files(view: ClusterView, topics: LocalTopics, stores: NodeStores, every: Duration) {
+    let mover = |lane| Mover {
+        lane,
+        view: &view,
+        topics: &topics,
+        stores: &stores,
+        every: every.min(CHECK_INTERVAL_MAX),
+        retries: BTreeMap::new(),
+        failures: LogLimiter::with_interval(FAILURE_LOG_INTERVAL),
+    };
+    tokio::join!(mover(Lane::ClusterStore).run(), mover(Lane::Restore).run());
+}
+
+/// A request to a dead store takes a minute. With separate lanes, the cluster's store cannot delay a restore.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Lane {
+    /// Partitions whose moves can need the cluster's store.
+    ClusterStore,
+    /// Partitions that only copy files from a backup to the disks.
+    Restore,
+}
+
+struct Mover<'a> {
+    lane: Lane,
+    view: &'a ClusterView,
+    topics: &'a LocalTopics,
+    stores: &'a NodeStores,
+    every: Duration,
+    /// The partitions whose last move has failed.
+    retries: BTreeMap<PartitionId, Retry>,
+    failures: LogLimiter,
+}
+
+struct Retry {
+    at: Instant,
+    pause: Duration,
+}
+
+impl Mover<'_> {
+    async fn run(mut self) {
+        let mut published = self.topics.follow();
+        let view = self.view;
+        let has_such_topic = |published: &PublishedTopics| {
+            let has_store = view.state().store().is_some();
+            published.topics.values().any(|topic| may_move_files(topic, has_store))
+        };
+        loop {
+            while self.round().await {}
+            sleep(self.every).await;
+            // No timer runs on a node without such topics.
+            if self.retries.is_empty() && published.wait_for(has_such_topic).await.is_err() {
+                return std::future::pending().await;
+            }
+        }
+    }
+
+    /// Gives each partition one move, so that a large one cannot starve the others. Returns whether a file has moved.
+    async fn round(&mut self) -> bool {
+        let has_store = self.view.state().store().is_some();
+        let all = self.topics.all();
+        let topics = all.values().filter(|topic| may_move_files(topic, has_store));
+        // Only the ids are kept, so that a long round does not keep closed replicas in memory.
+        let mut ids: Vec<PartitionId> =
+            topics.flat_map(|topic| topic.definition.partitions.iter().copied()).collect();
+        drop(all);
+        ids.extend(self.retries.keys());
+        ids.sort_unstable();
+        ids.dedup();
+        let mut has_moved = false;
+        for id in ids {
+            match self.led_in_lane(id) {
+                Some((target, replica)) => has_moved |= self.move_if_due(&target, &replica).await,
+                None => self.forget_failure(id),
+            }
+        }
+        has_moved
+    }
+
+    /// A partition with its replica, if this node leads it and it belongs to this lane.
+    fn led_in_lane(&self, id: PartitionId) -> Option<(TopicPartition, Partition)> {
+        let target = self.topics.partition(id)?;
+        let Replica::Open(replica) = target.replica().clone() else { return None };
+        if replica.progress().leader != Some(self.view.this()) {
+            return None;
+        }
+        let archive = replica.status().archive;
+        let lane = match target.topic.settings.place_policy() {
+            PlacePolicy::Remote { .. } => Lane::ClusterStore,
+            PlacePolicy::Local if archive.remote_bytes > 0 => Lane::ClusterStore,
+            _ if archive.restoring_bytes > 0 => Lane::Restore,
+            _ => return None,
+        };
+        (lane == self.lane).then_some((target, replica))
+    }
+
+    /// Returns whether a file has moved.
+    async fn move_if_due(&mut self, target: &TopicPartition, replica: &Partition) -> bool {
+        let settings = target.topic.settings;
+        let policy = settings.place_policy();
+        // No file is built for a store that is down.
+        let lacks_store = settings.remote_storage && self.stores.is_up() == Some(false);
+        if lacks_store || self.retries.get(&target.id()).is_some_and(|retry| Instant::now() < retry.at) {
+            return false;
+        }
+        let has_other_settings = |published: &PublishedTopics| {
+            published.topics.get(&target.topic.name).is_none_or(|topic| topic.settings != settings)
+        };
+        let mut published = self.topics.follow();
+        let moved = tokio::select! {
+            biased;
+            () = published.wait_for(has_other_settings).map(drop) => return false,
+            moved = replica.move_file(&policy) => moved,
+        };
+        match moved {
+            Ok(size_bytes) => {
+                self.forget_failure(target.id());
+                size_bytes.is_some()
+            }
+            Err(ArchiveWorkError::NotLeader { .. }) => false,
+            Err(error) if error.is_interruption() => false,
+            Err(error) => {
+                self.note_failure(target, &error);
+                false
+            }
+        }
+    }
+
+    fn note_failure(&mut self, target: &TopicPartition, error: &ArchiveWorkError) {
+        let before = self.retries.get(&target.id());
+        let pause =
+            before.map_or(self.every, |retry| (retry.pause * 2).min(self.every * PAUSE_INTERVALS_MAX));
+        self.retries.insert(target.id(), Retry { at: Instant::now() + pause, pause });
+        let description = match self.lane {
+            Lane::ClusterStore => format!("cannot move the records of {target}: {error}"),
+            Lane::Restore => format!("cannot copy the records of {target} from their backup: {error}"),
+        };
+        if let Some(skipped) = self.failures.record() {
+            tracing::warn!(skipped, "{description}");
+        }
+        self.stores.set_failed_move(target.id(), Some(description));
+    }
+
+    fn forget_failure(&mut self, id: PartitionId) {
+        if self.retries.remove(&id).is_some() {
+            self.stores.set_failed_move(id, None);
+        }
+    }
+}
+
+/// Whether a topic can have files that are not where they belong. A compacted topic can have files in the cluster's
+/// store from before its compaction, or from its source.
+fn may_move_files(topic: &Topic, has_store: bool) -> bool {
+    let is_restored = topic.definition.backup_store().is_some();
+    !topic.definition.is_incomplete
+        && (topic.settings.remote_storage || is_restored || (has_store && topic.settings.compacts()))
+}

@@ -1,0 +1,535 @@
+//! Copies the records of a partition, on its leader: between the disks and object stores, into a backup, and into a new
+//! partition.
+//!
+//! All of these handle one archive file at a time, in memory. The file is built from the tail, or loaded and compared
+//! with its name. It is then stored in its new place, and only after that does a manifest name it.
+
+use crate::raft::ManifestTurn;
+use crate::{ArchiveWorkError, Partition, ReadError};
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use std::ops::Range;
+use std::sync::{MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::time::Instant;
+use varve_archive::{
+    ArchivedLog, FILE_BYTES_MAX, FILES_MAX, FileEntry, FileName, FileWriter, ManifestChange, Place,
+};
+use varve_env::store::{ObjectStore, StoreError, StoreErrorKind};
+use varve_storage::{self as storage, ArchiveError, BoundedRead};
+use varve_types::{Offset, Term, Timestamp};
+
+/// Bytes that are read from the disk, or written to it, in one step.
+const STEP_BYTES: usize = 1024 * 1024;
+/// Bytes that one request reads from a store.
+const DOWNLOAD_BYTES: u64 = 8 * 1024 * 1024;
+/// The largest file that is loaded. Compaction can make a file larger than [`FILE_BYTES_MAX`].
+const LOADED_BYTES_MAX: u64 = 4 * FILE_BYTES_MAX;
+/// How long the manifest stays unchanged after a request of a backup, so that its mark is valid for the next one.
+const BACKUP_PAUSE: Duration = Duration::from_secs(5);
+/// How long the files of a branch's source are kept for the branch to link them.
+const BRANCH_PAUSE: Duration = Duration::from_secs(60);
+/// The time between two moves of less than a full file grows by this much with each file of the partition. A partition
+/// with few records then needs 16 years to reach [`FILES_MAX`].
+const SMALL_FILE_DELAY_MS: u64 = 10_000;
+
+/// Where the files of a partition belong.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PlacePolicy {
+    /// All files belong on the disks, where compaction needs them.
+    Local,
+    /// The files of a backup are copied to the disks. Those in the cluster's store stay there.
+    Keep,
+    /// Records that exceed either limit belong in the cluster's store, and the other files of a backup on the disks.
+    Remote {
+        /// `local.retention.ms`.
+        local_ms: Option<u64>,
+        /// `local.retention.bytes`.
+        local_bytes: Option<u64>,
+        /// `segment.ms`. Less than ten seconds shortens the time between moves of small files.
+        segment_ms: u64,
+    },
+}
+
+/// The records of a partition that a backup copies: its archive, and its tail up to `end`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Mark {
+    /// Identifies this state in later calls.
+    pub id: MarkId,
+    /// The archive. The tail begins at its end.
+    pub log: ArchivedLog,
+    /// The last stable offset.
+    pub end: Offset,
+    /// The estimated size of the tail up to `end`, in bytes.
+    pub tail_bytes: u64,
+}
+
+/// The conditions under which a [`Mark`] is valid. With another manifest, compaction may have removed a record for a
+/// newer one beyond the mark. In another term, the partition may have been recovered with other records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MarkId {
+    term: Term,
+    version: u64,
+}
+
+/// Identifies the batch at an offset. Two states of a partition that have the same batch there have the same records
+/// before it (Raft's log matching).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BatchId {
+    /// The term of the leader that appended it.
+    pub term: Term,
+    /// When the leader appended it.
+    pub append_time: Timestamp,
+}
+
+/// An archive file in memory.
+struct LoadedFile {
+    entry: FileEntry,
+    bytes: Bytes,
+}
+
+/// The next step towards a [`PlacePolicy`].
+enum Move {
+    ToDisks(FileEntry),
+    ToStore(FileEntry),
+    /// A new file of at most this size, from the start of these offsets.
+    TailToStore(Range<Offset>, u64),
+}
+
+impl Partition {
+    /// If this replica leads, moves one file to the place where `policy` wants it, or builds one from the tail there.
+    /// Returns its size in bytes. Returns `None` if nothing is due, while the replicas change, and during a backup or a
+    /// branch of the partition. May be cancelled.
+    ///
+    /// # Errors
+    /// If the file is not moved. Nothing is lost then.
+    pub async fn move_file(&self, policy: &PlacePolicy) -> Result<Option<u64>, ArchiveWorkError> {
+        let moving = async |turn: ManifestTurn| {
+            let Some(next) = self.next_move(*policy).await? else { return Ok(None) };
+            let in_store = Place::Remote { upload: self.env().entropy.next_u64() };
+            let load = |file: FileEntry| async move {
+                self.load_file(file).await.inspect_err(|_| *self.failed_move_end() = Some(file.end))
+            };
+            let (file, place) = match next {
+                Move::ToDisks(file) if !self.log().has_room_for_copy(file.size_bytes) => {
+                    return Err(ArchiveError::DiskFull.into());
+                }
+                Move::ToDisks(file) => (load(file).await?, Place::Local),
+                Move::ToStore(file) => (load(file).await?, in_store),
+                Move::TailToStore(offsets, bytes_max) => {
+                    self.check_file_count()?;
+                    (self.build_file(offsets, bytes_max).await?, in_store)
+                }
+            };
+            let size_bytes = file.entry.size_bytes;
+            self.add_to_manifest(&turn, file, place).await?;
+            *self.group().archive_work.last_move.lock().unwrap_or_else(PoisonError::into_inner) =
+                Some(Instant::now());
+            Ok(Some(size_bytes))
+        };
+        self.group().in_background(moving).await
+    }
+
+    /// The archive according to the newest committed manifest.
+    ///
+    /// # Errors
+    /// If this replica does not lead.
+    pub async fn archived_log(&self) -> Result<ArchivedLog, ArchiveWorkError> {
+        self.group().confirm_leadership().await?;
+        Ok(self.applied_log())
+    }
+
+    /// Begins the backup of the partition, with all records that were committed before. Compaction and moves pause until
+    /// five seconds after the last call for this backup.
+    ///
+    /// # Errors
+    /// If this replica does not lead.
+    pub async fn mark(&self) -> Result<Mark, ArchiveWorkError> {
+        let group = self.group();
+        let _pause = group.archive_work.pause(BACKUP_PAUSE);
+        let _builder = group.archive_work.wait_for_changes().await;
+        let term = group.confirm_leadership().await?;
+        let id = MarkId { term, version: self.manifest().version() };
+        let log = self.applied_log();
+        let end = self.progress().last_stable_offset.max(log.end());
+        Ok(Mark { id, tail_bytes: self.tail_bytes(log.end()..end), log, end })
+    }
+
+    /// The id of the batch whose records end at `end`; `None` if there is no such batch.
+    ///
+    /// # Errors
+    /// [`ArchiveWorkError::Interrupted`] if the mark is no longer valid, or if the batch cannot be read.
+    pub async fn batch_id_before(
+        &self,
+        id: MarkId,
+        end: Offset,
+    ) -> Result<Option<BatchId>, ArchiveWorkError> {
+        let _pause = self.group().archive_work.pause(BACKUP_PAUSE);
+        let last = end.prev().filter(|last| *last < self.progress().high_watermark);
+        let read = self.run_blocking(move |partition| match last {
+            Some(last) => partition.read_blocking(last, end, usize::MAX),
+            None => Ok(BoundedRead::EMPTY),
+        });
+        let batches = match read.await {
+            Ok(BoundedRead::Batches(batches)) => batches,
+            Ok(BoundedRead::TooLarge { .. }) | Err(ReadError::Trimmed { .. }) => Vec::new(),
+            Err(error) => return Err(error.into()),
+        };
+        self.check_mark(id)?;
+        let found = batches.iter().find(|stored| Some(stored.batch.last_offset()) == last);
+        Ok(found.map(|stored| BatchId { term: stored.term, append_time: stored.append_time }))
+    }
+
+    /// Copies a file of [`Mark::log`] to a backup, and reads it back. Returns its entry there.
+    ///
+    /// # Errors
+    /// [`ArchiveWorkError::Interrupted`] if the mark is no longer valid or the file was trimmed; if the file cannot be
+    /// read; if the store fails.
+    pub async fn back_up_file(
+        &self,
+        id: MarkId,
+        file: &FileEntry,
+        store: &dyn ObjectStore,
+    ) -> Result<FileEntry, ArchiveWorkError> {
+        // The entries of a mark lack the version, which is part of the name on the disk.
+        let manifest = self.manifest();
+        let listed = manifest.files_from(file.start).first().filter(|listed| listed.name == file.name);
+        let listed = *listed.ok_or(ArchiveWorkError::Interrupted)?;
+        let uploaded = self.back_up(id, store, self.load_file(listed)).await;
+        if uploaded.is_err() && file.end <= self.progress().log_start_offset {
+            return Err(ArchiveWorkError::Interrupted);
+        }
+        uploaded.map(|_| FileEntry { place: Place::Backup, ..*file })
+    }
+
+    /// Builds one file from the first of these offsets of the tail, writes it to a backup, and reads it back. Returns its
+    /// entry there.
+    ///
+    /// # Errors
+    /// As [`Partition::back_up_file`].
+    pub async fn back_up_tail(
+        &self,
+        id: MarkId,
+        offsets: Range<Offset>,
+        store: &dyn ObjectStore,
+    ) -> Result<FileEntry, ArchiveWorkError> {
+        self.back_up(id, store, self.build_file(offsets, FILE_BYTES_MAX)).await
+    }
+
+    /// One step of preparing a branch with the records up to the append time `until`. Moves one file from the tail to the
+    /// archive and returns `None`, or returns the files of the branch once the archive has all its records. The first
+    /// call sets `end` for the later ones. Compaction and moves then pause for a minute.
+    ///
+    /// # Errors
+    /// If this replica does not lead, the replicas are changing, or a file cannot be read or written.
+    pub async fn archive_step(
+        &self,
+        until: Option<Timestamp>,
+        end: &mut Option<Offset>,
+    ) -> Result<Option<ArchivedLog>, ArchiveWorkError> {
+        let group = self.group();
+        let _pause = group.archive_work.pause(BRANCH_PAUSE);
+        let _builder = group.archive_work.wait_for_changes().await;
+        group.confirm_leadership().await?;
+        let stable_end = match (*end, until) {
+            (Some(end), _) => end.min(self.progress().last_stable_offset),
+            (None, Some(until)) => self.tail_end_at(until).await?,
+            (None, None) => self.progress().last_stable_offset,
+        };
+        *end = Some(stable_end);
+        let log = self.applied_log();
+        if log.end() >= stable_end {
+            return self.cut_at(log, until).await.map(Some);
+        }
+        let turn = group.begin_manifest_changes().await?.ok_or(ArchiveWorkError::Interrupted)?;
+        self.check_file_count()?;
+        let file = self.build_file(log.end()..stable_end, FILE_BYTES_MAX).await?;
+        self.add_to_manifest(&turn, file, Place::Local).await?;
+        Ok(None)
+    }
+
+    /// Lets an empty partition begin with the records of `log` up to the append time `until`, and returns the offset of
+    /// its next record. A repeated call changes nothing. Local files must be on a majority of the nodes with replicas,
+    /// in other partitions; `until` requires that no file is local.
+    ///
+    /// # Errors
+    /// If this replica does not lead, the partition has records of its own, or files cannot be found.
+    pub async fn import(
+        &self,
+        log: &ArchivedLog,
+        until: Option<Timestamp>,
+    ) -> Result<Offset, ArchiveWorkError> {
+        let group = self.group();
+        let _builder = group.archive_work.wait_for_changes().await;
+        let term = group.confirm_leadership().await?;
+        if self.progress().high_watermark == Offset::default() {
+            let log = self.cut_at(log.clone(), until).await?;
+            if log.end() == Offset::default() {
+                return Ok(log.end());
+            }
+            group.commit_import(term, &log).await?;
+        }
+        // Without an archive, the partition had records before the entry, which then has no effect.
+        let manifest = self.manifest();
+        if manifest.version() == 0 { Err(ArchiveWorkError::NotEmpty) } else { Ok(manifest.end()) }
+    }
+
+    fn applied_log(&self) -> ArchivedLog {
+        let (manifest, log_start) = self.group().applied_archive();
+        let end = manifest.end().max(log_start);
+        let log = ArchivedLog::new(log_start, end, manifest.clean_end(), manifest.files().to_vec());
+        log.expect("the files of a manifest are ordered, and within its end")
+    }
+
+    fn check_mark(&self, id: MarkId) -> Result<(), ArchiveWorkError> {
+        let is_valid = self.group().leading() == Some(id.term) && self.manifest().version() == id.version;
+        if is_valid { Ok(()) } else { Err(ArchiveWorkError::Interrupted) }
+    }
+
+    fn check_file_count(&self) -> Result<(), ArchiveWorkError> {
+        if self.manifest().files().len() < FILES_MAX { Ok(()) } else { Err(ArchiveWorkError::TooManyFiles) }
+    }
+
+    /// Uploads a file to a backup. `file` is only polled once it is its turn.
+    async fn back_up(
+        &self,
+        id: MarkId,
+        store: &dyn ObjectStore,
+        file: impl Future<Output = Result<LoadedFile, ArchiveWorkError>>,
+    ) -> Result<FileEntry, ArchiveWorkError> {
+        let group = self.group();
+        let _pause = group.archive_work.pause(BACKUP_PAUSE);
+        let _turn = group.peers().archive_budget().uploads.acquire().await;
+        self.check_mark(id)?;
+        let file = file.await;
+        self.check_mark(id)?;
+        let LoadedFile { entry, bytes } = file?;
+        let entry = FileEntry { place: Place::Backup, ..entry };
+        let key = entry.object_key();
+        // An earlier backup may have the same file, and a write that fails could destroy it.
+        if !store.contains(&key, &bytes).await? {
+            store.put_verified(&key, bytes).await?;
+        }
+        Ok(entry)
+    }
+
+    fn failed_move_end(&self) -> MutexGuard<'_, Option<Offset>> {
+        self.group().archive_work.failed_move_end.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Continues after a file that could not be read, so that it does not block the others, and then begins again.
+    async fn next_move(&self, policy: PlacePolicy) -> Result<Option<Move>, ArchiveWorkError> {
+        let failed_end = *self.failed_move_end();
+        if let Some(from) = failed_end
+            && let Some(next) = self.next_move_from(from, policy).await?
+        {
+            return Ok(Some(next));
+        }
+        *self.failed_move_end() = None;
+        self.next_move_from(Offset::default(), policy).await
+    }
+
+    async fn next_move_from(
+        &self,
+        from: Offset,
+        policy: PlacePolicy,
+    ) -> Result<Option<Move>, ArchiveWorkError> {
+        let (manifest, log_start) = self.group().applied_archive();
+        let files = manifest.files_from(log_start);
+        let to_disks = files.iter().filter(|file| file.end > from).find(|file| match file.place {
+            Place::Local => false,
+            Place::Remote { .. } => policy == PlacePolicy::Local,
+            Place::Backup => true,
+        });
+        let to_disks = to_disks.copied().map(Move::ToDisks);
+        let PlacePolicy::Remote { local_ms, local_bytes, segment_ms } = policy else { return Ok(to_disks) };
+
+        let expired = local_ms.map(|age_ms| {
+            let now = self.group().peers().retention_time(Duration::from_millis(age_ms));
+            Timestamp::new(now.get().saturating_sub_unsigned(age_ms))
+        });
+        let tail = manifest.end().max(log_start)..self.progress().last_stable_offset;
+        let kept = files.iter().filter(|file| !matches!(file.place, Place::Remote { .. }));
+        let kept_bytes_of_files = kept.clone().fold(0, |sum, file| file.size_bytes.saturating_add(sum));
+        let kept_bytes = kept_bytes_of_files.saturating_add(self.tail_bytes(tail.clone()));
+        let excess_bytes = local_bytes.map_or(0, |limit| kept_bytes.saturating_sub(limit));
+        if kept_bytes_of_files > 0 {
+            let Some(oldest) = kept.clone().find(|file| file.end > from) else { return Ok(None) };
+            let is_due = Some(oldest.last_append_time) <= expired || oldest.size_bytes <= excess_bytes;
+            return Ok(if is_due { Some(Move::ToStore(*oldest)) } else { to_disks });
+        }
+
+        let mut due = tail.start..tail.start;
+        if let Some(expired) = expired.filter(|_| !tail.is_empty()) {
+            due.end = self.tail_end_at(expired).await?;
+        }
+        let expired_bytes = self.tail_bytes(due.clone());
+        let (due, bytes_max) = match excess_bytes > expired_bytes {
+            true => (tail, excess_bytes.min(FILE_BYTES_MAX)),
+            false => (due, FILE_BYTES_MAX),
+        };
+        let delay = Duration::from_millis(segment_ms.min(SMALL_FILE_DELAY_MS) * files.len() as u64);
+        let last_move = *self.group().archive_work.last_move.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_worth_a_file = excess_bytes.max(expired_bytes) >= FILE_BYTES_MAX
+            || last_move.is_none_or(|last_move| last_move.elapsed() >= delay);
+        Ok((!due.is_empty() && is_worth_a_file).then_some(Move::TailToStore(due, bytes_max)))
+    }
+
+    /// The end of the stable records in the tail whose append time is at most `time`.
+    async fn tail_end_at(&self, time: Timestamp) -> Result<Offset, ArchiveWorkError> {
+        let stable_end = self.progress().last_stable_offset;
+        let log = self.log().clone();
+        let later = Timestamp::new(time.get().saturating_add(1));
+        let found = self.group().blocking().run(move || log.offset_at_time(later)).await?;
+        Ok(found.map_or(stable_end, |found| found.min(stable_end)))
+    }
+
+    /// The records of `log` whose append time is at most `until`. The result ends with a batch, not in a gap: a read
+    /// below the high watermark must find one.
+    async fn cut_at(
+        &self,
+        log: ArchivedLog,
+        until: Option<Timestamp>,
+    ) -> Result<ArchivedLog, ArchiveWorkError> {
+        let Some(time) = until.filter(|time| log.last_append_time() > Some(*time)) else { return Ok(log) };
+        let manifest = self.manifest();
+        for file in log.files().iter().rev().filter(|file| file.first_append_time <= time) {
+            // A local file is found by its entry in the manifest.
+            let listed = manifest.files_from(file.start).first().filter(|listed| listed.name == file.name);
+            let file = *listed.unwrap_or(file);
+            let search =
+                move |partition: &Partition| partition.with_file(&file, |reader| reader.end_at(time));
+            if let Some(end) = self.run_blocking(search).await? {
+                return Ok(log.cut(end.max(log.log_start()), time));
+            }
+        }
+        Ok(log.cut(log.log_start(), time))
+    }
+
+    /// Builds a file from the first of these offsets of the tail. It has at most `bytes_max`, or one batch.
+    async fn build_file(
+        &self,
+        offsets: Range<Offset>,
+        bytes_max: u64,
+    ) -> Result<LoadedFile, ArchiveWorkError> {
+        let group = self.group();
+        let end = offsets.end.min(self.progress().last_stable_offset);
+        let expected_bytes = self.tail_bytes(offsets.start..end).min(bytes_max);
+        let mut builder = FileBuilder {
+            writer: FileWriter::new(group.id(), 0, offsets.start),
+            bytes: Vec::with_capacity(expected_bytes as usize + STEP_BYTES),
+            rest: offsets.start..end,
+            bytes_max,
+        };
+        while !builder.rest.is_empty() {
+            let began = Instant::now();
+            let bytes_before = builder.bytes.len();
+            let log = self.log().clone();
+            builder = group.blocking().run(move || builder.advance(&log).map(|()| builder)).await?;
+            group.peers().archive_budget().spend((builder.bytes.len() - bytes_before) as u64, began).await;
+        }
+        group.blocking().run(move || builder.finish()).await.ok_or(ArchiveWorkError::Interrupted)
+    }
+
+    /// Reads a whole file from its place, and compares it with its name.
+    async fn load_file(&self, entry: FileEntry) -> Result<LoadedFile, ArchiveWorkError> {
+        let group = self.group();
+        let key = entry.object_key();
+        let damaged = || {
+            let message = format!("the object {key} does not match its checksum: see docs/object-storage.md");
+            StoreError { kind: StoreErrorKind::Corrupt, message }
+        };
+        if entry.size_bytes > LOADED_BYTES_MAX {
+            return Err(damaged().into());
+        }
+        let mut bytes = Vec::with_capacity(entry.size_bytes as usize);
+        while (bytes.len() as u64) < entry.size_bytes {
+            let began = Instant::now();
+            let position = bytes.len() as u64;
+            let piece = if entry.is_local() {
+                let archive = self.log().archive();
+                let read = group.blocking().run(move || archive.read_bytes(&entry, position, STEP_BYTES));
+                read.await.inspect_err(|_| group.request_archive_sync())?
+            } else {
+                let end = entry.size_bytes.min(position + DOWNLOAD_BYTES);
+                self.store_of(entry.place)?.get(&key, position..end).await?
+            };
+            if piece.is_empty() {
+                break;
+            }
+            bytes.extend_from_slice(&piece);
+            group.peers().archive_budget().spend(piece.len() as u64, began).await;
+        }
+        let (name, bytes) = group.blocking().run(move || (FileName::of(&bytes), bytes)).await;
+        if name == entry.name {
+            Ok(LoadedFile { entry, bytes: bytes.into() })
+        } else if entry.is_local() {
+            self.log().archive().mark_damaged(&entry, "the file does not match its checksum");
+            group.request_archive_sync();
+            Err(ArchiveError::Missing { start: entry.start, end: entry.end }.into())
+        } else {
+            Err(damaged().into())
+        }
+    }
+
+    /// Stores a file in `place`, and commits it to the manifest instead of what that has for its offsets.
+    async fn add_to_manifest(
+        &self,
+        turn: &ManifestTurn,
+        file: LoadedFile,
+        place: Place,
+    ) -> Result<(), ArchiveWorkError> {
+        let version = self.manifest().version();
+        let entry = FileEntry { place, version, ..file.entry };
+        let bytes = file.bytes;
+        if entry.is_local() {
+            let archive = self.log().archive();
+            let write = move || {
+                let mut new_file = archive.new_file()?;
+                bytes.chunks(STEP_BYTES).try_for_each(|chunk| new_file.write(chunk))?;
+                new_file.finish(&entry)
+            };
+            self.group().blocking().run(write).await?;
+        } else {
+            self.store_of(place)?.put_verified(&entry.object_key(), bytes).await?;
+        }
+        let FileEntry { start, end, .. } = entry;
+        let change = ManifestChange { start, end, file: Some(entry), ..ManifestChange::empty(version) };
+        self.group().change_manifest(turn, change).await
+    }
+}
+
+/// Copies batches of the tail into a file in memory.
+struct FileBuilder {
+    writer: FileWriter,
+    bytes: Vec<u8>,
+    /// The offsets that are still to copy. Empty once the file is full.
+    rest: Range<Offset>,
+    bytes_max: u64,
+}
+
+impl FileBuilder {
+    /// Copies the next batches. Blocks.
+    fn advance(&mut self, log: &storage::PartitionLog) -> Result<(), ArchiveWorkError> {
+        let batches = match log.read(self.rest.start, self.rest.end, STEP_BYTES) {
+            Ok(batches) if !batches.is_empty() => batches,
+            Ok(_) | Err(storage::ReadError::Trimmed { .. }) => return Err(ArchiveWorkError::Interrupted),
+            Err(error) => return Err(error.into()),
+        };
+        for stored in batches {
+            if self.writer.record_count() > 0 && self.writer.size_bytes_with(&stored.batch) > self.bytes_max {
+                self.rest.end = self.rest.start;
+                break;
+            }
+            self.writer.push(&stored, None, &mut self.bytes)?;
+            self.rest.start = stored.batch.last_offset().next();
+        }
+        Ok(())
+    }
+
+    /// Returns `None` if the file has no batches.
+    fn finish(mut self) -> Option<LoadedFile> {
+        let entry = self.writer.finish(self.rest.start, &mut self.bytes)?;
+        Some(LoadedFile { entry, bytes: self.bytes.into() })
+    }
+}

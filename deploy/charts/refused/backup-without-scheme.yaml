@@ -1,0 +1,2 @@
+# /backup/store
+backup: { store: company-backups/varve }
