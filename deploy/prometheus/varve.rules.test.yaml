@@ -987,6 +987,25 @@ tests:
           - labels: ALERTS{alertname="VarveGroupShardFills", alertstate="firing", job="varve", shard="3", severity="warning"}
             value: 1
 
+  - name: VarveTransactionOverdue
+    interval: 1m
+    input_series:
+      # The alert continues when another server becomes the coordinator.
+      - series: varve_transactions_overdue{job="varve", instance="a"}
+        values: 0x5 1x2 0x26
+      - series: varve_transactions_overdue{job="varve", instance="b"}
+        values: 0x8 1x26
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: VarveTransactionOverdue
+        exp_alerts: []
+    promql_expr_test:
+      - expr: ALERTS{alertname="VarveTransactionOverdue", alertstate="firing"}
+        eval_time: 11m
+        exp_samples:
+          - labels: ALERTS{alertname="VarveTransactionOverdue", alertstate="firing", job="varve", severity="warning"}
+            value: 1
+
   - name: VarveTopicsUnlisted
     interval: 5m
     input_series:

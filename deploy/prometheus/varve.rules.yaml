@@ -521,6 +521,16 @@ groups:
           description: A full shard refuses new groups and members.
           runbook_url: docs/alerts.md#varvegroupshardfills
 
+      - alert: VarveTransactionOverdue
+        expr: sum by (job, cluster, namespace) (varve_transactions_overdue) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: A transaction cannot end, or is open after its timeout.
+          description: Consumers of its partitions get no newer records until it has ended.
+          runbook_url: docs/alerts.md#varvetransactionoverdue
+
       - alert: VarveTopicsUnlisted
         expr: max by (job, cluster, namespace) (varve_topics_unlisted) > 0
         for: 1h

@@ -105,7 +105,8 @@ mod tests {
                 "varve.v1.ClusterService",
                 "varve.v1.DebugService",
                 "varve.v1.GroupService",
-                "varve.v1.LogService"
+                "varve.v1.LogService",
+                "varve.v1.TransactionService"
             ]
         );
     }

@@ -91,6 +91,8 @@ pub const fn code(reason: Reason) -> Code {
         | Reason::WrongCluster
         | Reason::StorageStopped
         | Reason::StoreUnavailable
+        | Reason::TransactionBusy
+        | Reason::OffsetsPending
         | Reason::ShuttingDown
         | Reason::Unreachable
         | Reason::ConnectionLost => Code::Unavailable,
@@ -103,6 +105,8 @@ pub const fn code(reason: Reason) -> Code {
         | Reason::ChangeRefused
         | Reason::GroupNotEmpty
         | Reason::StaleMemberEpoch
+        | Reason::TransactionState
+        | Reason::TransactionalIdUnknown
         | Reason::StoreRejected
         | Reason::MemberReplaced => Code::FailedPrecondition,
         Reason::PermissionDenied => Code::PermissionDenied,
@@ -112,6 +116,7 @@ pub const fn code(reason: Reason) -> Code {
         | Reason::KeyMissing
         | Reason::InvalidBatch
         | Reason::InvalidRequest
+        | Reason::TransactionTimeoutInvalid
         | Reason::InvalidTopicName => Code::InvalidArgument,
         Reason::TopicNotFound
         | Reason::TopicRecreated
@@ -119,6 +124,7 @@ pub const fn code(reason: Reason) -> Code {
         | Reason::NodeNotFound
         | Reason::GroupNotFound
         | Reason::UnknownMember
+        | Reason::TransactionNotFound
         | Reason::BackupNotFound
         | Reason::UserNotFound => Code::NotFound,
         Reason::TopicExists | Reason::NodeNameTaken | Reason::UserExists | Reason::ClusterExists => {

@@ -152,7 +152,7 @@ pub trait PassIo {
 
     /// Reads batches of the tail, from the one that contains `from` to at most the batch border `until`. Returns at
     /// least one batch, even if it exceeds `max_bytes`. Skips batches that a trim has deleted, so the result is empty
-    /// if all below `until` are deleted.
+    /// if all below `until` are deleted. Batches of aborted transactions are left out, or replaced by a marker.
     ///
     /// # Errors
     /// If the tail cannot be read.
@@ -205,7 +205,7 @@ pub struct Pass {
     /// The number of inputs that the last phase handles.
     rewritten_inputs: usize,
     dirty_start: Offset,
-    /// The superseded dirty records, by their distance from `dirty_start`. Dirty records have no gaps.
+    /// The superseded dirty records, by their distance from `dirty_start`.
     dirty_superseded: Bitmap,
     keys: KeyMap,
     phase: Phase,
@@ -393,7 +393,7 @@ impl Pass {
         for (stored, _) in &batches {
             for record in &stored.batch.records(&Limits::default())? {
                 let record = record?;
-                if let Some(key) = record.key
+                if let Some(key) = record.key.filter(|_| !stored.batch.is_marker())
                     && let Some(position) = record.offset.distance_from(self.dirty_start)
                 {
                     self.keys.insert(key_hash(key), position, &mut self.dirty_superseded);
@@ -547,6 +547,11 @@ impl Pass {
         stored: &StoredBatch,
         compacted_at: Option<Timestamp>,
     ) -> Result<Option<(StoredBatch, Option<Timestamp>)>, BatchError> {
+        if stored.batch.is_marker() {
+            // It only remains where it shows readers the end of the records.
+            let is_last = stored.batch.last_offset().next() >= self.cleanable.end;
+            return Ok(is_last.then(|| (stored.clone(), None)));
+        }
         let Some(expiry) = self.expiry else { return Ok(Some((stored.clone(), None))) };
         let has_expired = compacted_at.is_some_and(|time| expiry.has_expired(time));
         let mut number = self.cursor.records;

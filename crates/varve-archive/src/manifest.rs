@@ -141,13 +141,6 @@ impl FileEntry {
     }
 }
 
-impl FileName {
-    /// The name in the [`FileEntry::object_key`] of a file in a backup. `None` for any other key.
-    pub fn of_key(key: &str) -> Option<Self> {
-        key.strip_prefix(KEY_PREFIX)?.parse().ok()
-    }
-}
-
 /// The upload in the [`FileEntry::object_key`] of a [remote](Place::Remote) file. `None` for any other key.
 pub fn upload_of_key(key: &str) -> Option<u64> {
     let (upload, name) = key.strip_prefix(KEY_PREFIX)?.split_once('-')?;

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-/// An operation on a topic, a consumer group or the cluster.
+/// An operation on a topic, a consumer group, a transactional id or the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum Action {
@@ -89,6 +89,14 @@ pub(crate) const ANY: &str = "*";
 /// Prefix of consumer groups in policies.
 pub(crate) const GROUP_PREFIX: &str = "group:";
 
+/// Prefix of transactional ids in policies.
+pub(crate) const TRANSACTION_PREFIX: &str = "transaction:";
+
+/// The prefix of an object in a policy. Empty for topics and for `*`.
+pub(crate) fn kind_prefix(object: &str) -> &'static str {
+    [GROUP_PREFIX, TRANSACTION_PREFIX].into_iter().find(|prefix| object.starts_with(prefix)).unwrap_or("")
+}
+
 /// The object of an action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Object<'a> {
@@ -96,6 +104,8 @@ pub enum Object<'a> {
     Topic(&'a str),
     /// A consumer group, `group:NAME` in a policy. Topic names cannot contain a colon.
     Group(&'a str),
+    /// A transactional id, `transaction:NAME` in a policy.
+    Transaction(&'a str),
     /// The cluster, `*` in a policy.
     Cluster,
     /// At least one topic, no matter which: a producer requests its id before it names a topic.
@@ -103,14 +113,15 @@ pub enum Object<'a> {
 }
 
 impl<'a> Object<'a> {
-    /// Parses the name of an object: a topic, `group:NAME`, or `*` for the cluster. Patterns such as `logs-*` are not
-    /// supported.
+    /// Parses the name of an object: a topic, `group:NAME`, `transaction:NAME`, or `*` for the cluster. Patterns such
+    /// as `logs-*` are not supported.
     #[must_use]
     pub fn parse(text: &'a str) -> Self {
-        match text.strip_prefix(GROUP_PREFIX) {
-            Some(group) => Self::Group(group),
-            None if text == ANY => Self::Cluster,
-            None => Self::Topic(text),
+        match text.split_at(kind_prefix(text).len()) {
+            (GROUP_PREFIX, group) => Self::Group(group),
+            (TRANSACTION_PREFIX, name) => Self::Transaction(name),
+            (_, ANY) => Self::Cluster,
+            _ => Self::Topic(text),
         }
     }
 }
@@ -120,6 +131,7 @@ impl<'a> Object<'a> {
 pub(crate) enum OwnedObject {
     Topic(String),
     Group(String),
+    Transaction(String),
     Cluster,
     SomeTopic,
 }
@@ -129,6 +141,7 @@ impl OwnedObject {
         match self {
             Self::Topic(topic) => Object::Topic(topic),
             Self::Group(group) => Object::Group(group),
+            Self::Transaction(name) => Object::Transaction(name),
             Self::Cluster => Object::Cluster,
             Self::SomeTopic => Object::SomeTopic,
         }
@@ -140,6 +153,7 @@ impl From<Object<'_>> for OwnedObject {
         match object {
             Object::Topic(topic) => Self::Topic(topic.to_owned()),
             Object::Group(group) => Self::Group(group.to_owned()),
+            Object::Transaction(name) => Self::Transaction(name.to_owned()),
             Object::Cluster => Self::Cluster,
             Object::SomeTopic => Self::SomeTopic,
         }
@@ -151,6 +165,7 @@ impl fmt::Display for Object<'_> {
         match self {
             Self::Topic(name) => write!(f, "topic {name:?}"),
             Self::Group(name) => write!(f, "consumer group {name:?}"),
+            Self::Transaction(name) => write!(f, "transactional id {name:?}"),
             Self::Cluster => f.write_str("the cluster (`*`)"),
             Self::SomeTopic => f.write_str("any topic"),
         }
@@ -165,6 +180,7 @@ mod tests {
     fn objects_are_parsed() {
         assert_eq!(Object::parse("*"), Object::Cluster);
         assert_eq!(Object::parse("group:billing"), Object::Group("billing"));
+        assert_eq!(Object::parse("transaction:a:b"), Object::Transaction("a:b"));
         assert_eq!(Object::parse("events"), Object::Topic("events"));
     }
 

@@ -30,8 +30,7 @@ impl DecisionCache {
 
     /// Caches a decision, unless a name is too long to be valid. Clears the cache if it is full.
     pub(crate) fn put(&self, subject: &str, object: Object<'_>, action: Action, decision: Decision) {
-        let is_object_too_long =
-            matches!(object, Object::Topic(name) | Object::Group(name) if name.len() > TOPIC_BYTES_MAX);
+        let is_object_too_long = matches!(object, Object::Topic(name) | Object::Group(name) | Object::Transaction(name) if name.len() > TOPIC_BYTES_MAX);
         if is_object_too_long || subject.len() > SUBJECT_BYTES_MAX {
             return;
         }

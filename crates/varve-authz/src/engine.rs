@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::action::{ANY, Action, GROUP_PREFIX, Object};
+use crate::action::{ANY, Action, GROUP_PREFIX, Object, TRANSACTION_PREFIX, kind_prefix};
 use crate::error::Problem;
 use crate::model::{CustomMatcher, Matcher, Model, ModelEffect, Request, StandardMatcher};
 use crate::roles::Roles;
@@ -110,6 +110,7 @@ impl SubjectEvaluator<'_> {
             Object::Cluster => self.decide_on_name(ANY, action),
             Object::Topic(topic) => self.decide_on_name(topic, action),
             Object::Group(group) => self.decide_on_name(&format!("{GROUP_PREFIX}{group}"), action),
+            Object::Transaction(name) => self.decide_on_name(&format!("{TRANSACTION_PREFIX}{name}"), action),
             Object::SomeTopic => self.decide_on_some_topic(action),
         }
     }
@@ -121,6 +122,7 @@ impl SubjectEvaluator<'_> {
             Object::Cluster => self.candidates(ANY).count(),
             Object::Topic(topic) => count(topic),
             Object::Group(group) => count(&format!("{GROUP_PREFIX}{group}")),
+            Object::Transaction(name) => count(&format!("{TRANSACTION_PREFIX}{name}")),
             Object::SomeTopic => self.indexes.iter().flat_map(|index| index.all()).count().pow(2),
         }
     }
@@ -143,7 +145,7 @@ impl SubjectEvaluator<'_> {
     /// Allows the action if it is allowed on the topics of at least one rule.
     fn decide_on_some_topic(&self, action: Action) -> Decision {
         let applies = |rule: &&Arc<Rule>| {
-            let is_about_topics = !rule.object.starts_with(GROUP_PREFIX);
+            let is_about_topics = kind_prefix(&rule.object).is_empty();
             is_about_topics && rule.action.is_none_or(|named| named == action)
         };
         let rules = self.indexes.iter().flat_map(|index| index.all()).filter(applies);

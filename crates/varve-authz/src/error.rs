@@ -75,8 +75,8 @@ pub enum Problem {
     AnySubject,
     /// An invalid topic name or pattern.
     #[error(
-        "{object:?} is neither a topic, nor a prefix such as `logs-*`, nor a consumer group such as `group:billing`, nor `*`: topics \
-         have 1 to 249 letters, digits, '.', '_' and '-'"
+        "{object:?} is neither a topic, nor a prefix such as `logs-*`, nor a consumer group such as `group:billing`, nor a \
+         transactional id such as `transaction:payments`, nor `*`: topics have 1 to 249 letters, digits, '.', '_' and '-'"
     )]
     Object {
         /// The value.

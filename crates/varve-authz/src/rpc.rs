@@ -22,6 +22,8 @@ pub enum RpcObject {
     Topic,
     /// The consumer group that the request names.
     Group,
+    /// The transactional id that the request names. Its owner needs no rule.
+    Transaction,
     /// The topic `default`, which `log.v1.Log` serves.
     DefaultTopic,
     /// The cluster.
@@ -101,6 +103,11 @@ pub const RPCS: &[RpcRule] = &[
     allowed("varve.v1.GroupService/DescribeGroup", Action::Describe, RpcObject::Group),
     allowed("varve.v1.GroupService/DeleteOffsets", Action::Delete, RpcObject::Group),
     allowed("varve.v1.GroupService/DeleteGroup", Action::Delete, RpcObject::Group),
+    allowed("varve.v1.TransactionService/InitTransactionalProducer", Action::Produce, RpcObject::Transaction),
+    allowed("varve.v1.TransactionService/EndTransaction", Action::Produce, RpcObject::Transaction),
+    rpc("varve.v1.TransactionService/ListTransactions", Requirement::Authenticated),
+    allowed("varve.v1.TransactionService/DescribeTransaction", Action::Describe, RpcObject::Transaction),
+    allowed("varve.v1.TransactionService/AbortTransaction", Action::Produce, RpcObject::Transaction),
     allowed("varve.v1.BackupService/CreateBackup", Action::Admin, RpcObject::Cluster).long_lived(),
     allowed("varve.v1.BackupService/ListBackups", Action::Admin, RpcObject::Cluster),
     allowed("varve.v1.BackupService/VerifyBackup", Action::Admin, RpcObject::Cluster).long_lived(),
@@ -164,6 +171,9 @@ mod tests {
             Requirement::Peer => "the certificate of a server of the cluster".to_owned(),
             Requirement::Allowed(action, RpcObject::Topic) => format!("`{action}` on the topic"),
             Requirement::Allowed(action, RpcObject::Group) => format!("`{action}` on the group"),
+            Requirement::Allowed(action, RpcObject::Transaction) => {
+                format!("`{action}` on the transactional id, or [to own it](#transactional-ids)")
+            }
             Requirement::Allowed(action, RpcObject::DefaultTopic) => {
                 format!("`{action}` on the topic `default`")
             }

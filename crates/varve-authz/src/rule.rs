@@ -25,7 +25,7 @@ pub struct Rule {
     pub text: String,
     /// The subject or role, or `*` for any subject.
     pub subject: String,
-    /// A topic, a consumer group such as `group:billing`, a prefix such as `logs-*`, or `*`.
+    /// A topic, a consumer group (`group:NAME`), a transactional id (`transaction:NAME`), a prefix such as `logs-*`, or `*`.
     pub object: String,
     /// The action; `None` for `*`.
     pub action: Option<Action>,

@@ -11,6 +11,7 @@ use varve_authz::{Action, Authorizer, Basis, Decision, Object, SUBJECT_BYTES_MAX
 use varve_controller::ProducerOwner;
 use varve_env::telemetry::{BoundCounter, Counter, KeyValue, Telemetry, TraceContext, catalogue};
 use varve_net::host_of;
+use varve_transactions::Caller;
 use varve_types::{ApiError, Reason, TopicName, meta};
 
 use crate::error::invalid;
@@ -95,6 +96,10 @@ fn decision_labels(decision: &'static str, action: Action) -> [KeyValue; 2] {
 }
 
 impl RequestContext {
+    /// The context of a node's own work.
+    pub(crate) const INTERNAL: Self =
+        Self { principal: Principal::Anonymous, may_forward: true, trace: None };
+
     /// Checks that the caller may perform an action on a topic, which need not exist.
     ///
     /// # Errors
@@ -195,6 +200,47 @@ impl RequestContext {
         permission_denied(message, subject, action, &name, rule)
     }
 
+    /// Checks that the caller may perform an action on a transactional id, as far as that is known without its owner. A rule
+    /// for the id decides. Without one, a subject that may produce to any topic may use the ids that are free or its own.
+    ///
+    /// # Errors
+    /// `PERMISSION_DENIED`, which is also written to the audit log.
+    pub async fn transaction_caller(&self, action: Action, name: &str) -> Result<Caller, ApiError> {
+        let Principal::Subject(subject) = &self.principal else { return Ok(Caller::default()) };
+        let object = Object::Transaction(name);
+        let decision = subject.access.authorizer.decide(&subject.name, object, action).await;
+        let is_allowed = decision.allowed
+            || (decision.rule().is_none() && self.is_allowed(Action::Produce, Object::SomeTopic).await);
+        subject.access.count(action, is_allowed);
+        if !is_allowed {
+            return Err(subject.denied(object, action, &decision));
+        }
+        Ok(Caller { subject: Some(Arc::clone(&subject.name)), may_use_others: decision.allowed })
+    }
+
+    /// The error for a transactional id that belongs to another subject. It names the missing rule, but not that subject.
+    pub(crate) async fn transaction_of_other(&self, action: Action, name: &str) -> ApiError {
+        let denied = self.authorize_object(action, Object::Transaction(name)).await.err();
+        // The policy may have changed meanwhile.
+        let mut error = denied.unwrap_or_else(|| {
+            ApiError::new(Reason::PermissionDenied, "try again")
+                .with(meta::OBJECT, format!("transaction:{name}"))
+        });
+        error.message = format!("the transactional id belongs to another subject: {}", error.message);
+        error
+    }
+
+    /// Whether the caller may see a transactional id in a list. A refusal is not logged.
+    pub(crate) async fn may_see_transaction(&self, name: &str, owner: Option<&Arc<str>>) -> bool {
+        let Principal::Subject(subject) = &self.principal else { return true };
+        let decision = subject
+            .access
+            .authorizer
+            .decide(&subject.name, Object::Transaction(name), Action::Describe)
+            .await;
+        decision.allowed || (decision.rule().is_none() && owner == Some(&subject.name))
+    }
+
     /// The caller's permission to perform an action on a topic, for a request that must end when a later policy forbids
     /// it.
     pub(crate) async fn permission(&self, action: Action, topic: &TopicName) -> Permission {
@@ -270,12 +316,20 @@ impl Subject {
             (Object::Group(name), Basis::NoRule { .. }) => {
                 format!("; add a rule such as `p, {subject}, group:{}, {action}`", shorten(name))
             }
+            (Object::Transaction(name), Basis::NoRule { .. }) => {
+                format!("; add a rule such as `p, {subject}, transaction:{}, {action}`", shorten(name))
+            }
             _ => String::new(),
         };
-        let message = format!("{subject:?} may not {action} {described}{others}: {rule}{hint}");
+        let verb = match (object, action) {
+            (Object::Transaction(_), Action::Produce) => "use",
+            _ => action.as_str(),
+        };
+        let message = format!("{subject:?} may not {verb} {described}{others}: {rule}{hint}");
         let name = match object {
             Object::Topic(name) => shorten(name),
             Object::Group(name) => Cow::Owned(format!("group:{}", shorten(name))),
+            Object::Transaction(name) => Cow::Owned(format!("transaction:{}", shorten(name))),
             Object::Cluster | Object::SomeTopic => Cow::Borrowed("*"),
         };
         permission_denied(message, subject, action.as_str(), &name, &rule)

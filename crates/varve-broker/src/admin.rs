@@ -15,7 +15,7 @@ use varve_types::{ApiError, NodeId, Offset, PartitionId, Reason, Term, Timestamp
 use crate::access::{Principal, RequestContext};
 use crate::broker::Broker;
 use crate::cluster::{JoinedCluster, NodeRegistration, hand_over};
-use crate::error::{group_error, metadata_error, node_not_found, timed_out, unexpected_response};
+use crate::error::{group_error, metadata_error, node_not_found, timed_out, unexpected_answer};
 use crate::fetch::barrier_before_refusal;
 use crate::forward::{BrokerRequest, ReplicaReport, ReplicaSize};
 use crate::limits::{CHANGE_TIMEOUT, REPORT_TIMEOUT, TRANSFER_TIMEOUT};
@@ -555,7 +555,7 @@ impl Broker {
         let replaces = former.map(|former| former.id);
         let command = Command::RegisterNode { name, rpc_addr, gossip_addr, rack, feature_level, replaces };
         let Response::Node(node) = self.topics.change_metadata(command).await? else {
-            return Err(unexpected_response());
+            return Err(unexpected_answer());
         };
         tracing::info!(node_id = %node.id, name = node.name, rpc_addr = node.rpc_addr, "a node joins the cluster");
         let info = self.view.info();
@@ -707,6 +707,7 @@ mod tests {
             let high_watermark = Offset::new(high_watermark);
             let size = ReplicaSize {
                 log_start_offset: Offset::new(0),
+                last_stable_offset: high_watermark,
                 high_watermark,
                 size_bytes: 1,
                 archive: crate::ArchiveSummary::default(),

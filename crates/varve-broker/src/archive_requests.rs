@@ -1,4 +1,4 @@
-//! Work on the archive of a partition that only its leader can do: for backups, restores, branches and the remote tier.
+//! Work on the archive of a partition that only its leader can do: for backups, restores, branches and remote storage.
 //!
 //! [`LeaderArchive`] sends the requests from any node, and [`Broker::serve_archive`] serves them. Each can be repeated.
 
@@ -6,12 +6,12 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use varve_env::store::StoreUrl;
 use varve_replica::{ArchiveWorkError, ArchivedLog, BatchId, FileEntry, Mark, MarkId, Partition};
 use varve_types::{ApiError, Offset, Reason, Timestamp};
 
-use crate::access::{Principal, RequestContext};
+use crate::access::RequestContext;
 use crate::broker::Broker;
 use crate::error::{archive_work_error, store_error, timed_out};
 use crate::forward::{ArchiveAnswer, ArchiveRequest, BrokerRequest};
@@ -25,12 +25,17 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Longest time for a request that moves a file. It waits for its turn, and is limited by the node's archive rate.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
+/// The first pause between two marks while a transaction is open. Each further one is twice as long.
+const TRANSACTION_PAUSE_MIN: Duration = Duration::from_millis(200);
+
+/// The longest of these pauses. Compaction continues in a pause of this length.
+const TRANSACTION_PAUSE_MAX: Duration = Duration::from_secs(10);
+
+/// How long a backup or a branch waits for an open transaction after the longest timeout has passed.
+const MARKER_TIMEOUT: Duration = Duration::from_secs(60);
+
 /// The detail that marks an error for [`is_interrupted`].
 const INTERRUPTED: &str = "interrupted";
-
-/// The callers of [`LeaderArchive`] have authorized their client.
-const CONTEXT: RequestContext =
-    RequestContext { principal: Principal::Anonymous, may_forward: true, trace: None };
 
 /// Whether the partition has changed during a request, or too few replicas had its files. The caller has to begin again:
 /// with a new mark, or at the source of a branch.
@@ -54,10 +59,35 @@ impl<'a> LeaderArchive<'a> {
 
     pub(crate) async fn mark(&self) -> Result<Mark, ApiError> {
         match self.call(ArchiveRequest::Mark, Bytes::new()).await? {
-            (ArchiveAnswer::Mark { id, end, tail_bytes }, body) => {
-                Ok(Mark { id, log: decode_log(body)?, end, tail_bytes })
+            (ArchiveAnswer::Mark { id, end, high_watermark, tail_bytes }, body) => {
+                Ok(Mark { id, log: decode_log(body)?, end, high_watermark, tail_bytes })
             }
             _ => Err(malformed()),
+        }
+    }
+
+    /// Takes a mark that includes all records that were acknowledged before the first one. A mark ends before an open
+    /// transaction, so this waits until those of that time have ended. `first` keeps the high watermark and the time of
+    /// the first mark for later calls.
+    pub(crate) async fn stable_mark(&self, first: &mut Option<(Offset, Instant)>) -> Result<Mark, ApiError> {
+        let mut pause = TRANSACTION_PAUSE_MIN;
+        loop {
+            let mark = self.mark().await?;
+            let (acknowledged, since) = *first.get_or_insert((mark.high_watermark, Instant::now()));
+            // The high watermark is lower after a recovery with loss.
+            if mark.end >= acknowledged.min(mark.high_watermark) {
+                return Ok(mark);
+            }
+            if since.elapsed() >= self.broker.transaction_timeout_max.saturating_add(MARKER_TIMEOUT) {
+                let message = format!(
+                    "{}: the transaction at offset {} does not end: find it with `varve transaction list`",
+                    self.target, mark.end
+                );
+                return Err(ApiError::new(Reason::TransactionBusy, message));
+            }
+            // The next mark fails if the node stops.
+            drop(timeout(pause, self.broker.shutdown.begun()).await);
+            pause = TRANSACTION_PAUSE_MAX.min(pause * 2);
         }
     }
 
@@ -160,7 +190,8 @@ impl<'a> LeaderArchive<'a> {
     fn router(&self) -> Router<'a> {
         // A handle can live for hours, in which replicas move.
         let current = self.broker.topics.local.partition(self.target.id());
-        Router::new(self.broker, &CONTEXT, current.as_ref().unwrap_or(&self.target))
+        // The callers have authorized their client.
+        Router::new(self.broker, &RequestContext::INTERNAL, current.as_ref().unwrap_or(&self.target))
     }
 
     async fn call_once(
@@ -201,8 +232,9 @@ impl Broker {
         let open = |store: &str| store.parse().and_then(|url| self.stores.open(&url)).map_err(store_error);
         Ok(match request {
             ArchiveRequest::Mark => {
-                let Mark { id, log, end, tail_bytes } = replica.mark().await.map_err(failed)?;
-                (ArchiveAnswer::Mark { id, end, tail_bytes }, log.encode())
+                let Mark { id, log, end, high_watermark, tail_bytes } =
+                    replica.mark().await.map_err(failed)?;
+                (ArchiveAnswer::Mark { id, end, high_watermark, tail_bytes }, log.encode())
             }
             ArchiveRequest::BatchIdBefore { mark, end } => {
                 let id = replica.batch_id_before(mark, end).await.map_err(failed)?;

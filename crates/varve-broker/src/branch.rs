@@ -40,8 +40,8 @@ pub struct BranchRequest {
     pub name: TopicName,
     /// Records that were appended after this time are left out.
     pub at: Option<Timestamp>,
-    /// The retention of the branch in milliseconds: `None` for that of the source, `Some(None)` for ever.
-    pub retention: Option<Option<u64>>,
+    /// The retention of the branch in milliseconds: `None` for that of the source, 0 for ever.
+    pub retention_ms: Option<u64>,
 }
 
 /// A new branch.
@@ -51,7 +51,7 @@ pub struct Branched {
     pub topic: Arc<Topic>,
     /// The size of the files that it shares with its source, in bytes.
     pub size_bytes: u64,
-    /// What the caller should know about its records.
+    /// Warnings for the operator about its records.
     pub warnings: Vec<String>,
 }
 
@@ -71,18 +71,18 @@ pub struct Lineage {
 
 impl Broker {
     /// Creates a topic that begins with the records of another one, and has its settings. The first branch of a topic
-    /// takes as long as a copy of it, because its records have to be archived.
+    /// takes as long as a copy of it, because its records have to be archived. Waits for open transactions to end.
     ///
     /// # Errors
     /// `PERMISSION_DENIED`; `TOPIC_NOT_FOUND`; `TOPIC_EXISTS`; `INVALID_REQUEST` if the retention would delete all its
-    /// records at once; if a partition has no leader.
+    /// records at once; `TRANSACTION_BUSY` if a transaction does not end; if a partition has no leader.
     pub async fn branch_topic(
         &self,
         ctx: &RequestContext,
         request: BranchRequest,
         progress: &watch::Sender<BackupProgress>,
     ) -> Result<Branched, ApiError> {
-        let BranchRequest { source, name, at, retention } = request;
+        let BranchRequest { source, name, at, retention_ms } = request;
         ctx.authorize(Action::Consume, source.as_str()).await?;
         ctx.authorize(Action::Create, name.as_str()).await?;
         // The branch must get the newest settings and partitions.
@@ -106,7 +106,7 @@ impl Broker {
             origin,
             partitions: source.partition_count(),
             replication_factor: source.definition.replication_factor,
-            settings: with_retention(&source.definition.settings, retention),
+            settings: with_retention(&source.definition.settings, retention_ms),
         };
         progress.send_modify(|progress| progress.partitions_total = new.partitions.into());
         let import = TopicImport::begin(&self.topics, new).await?;
@@ -142,6 +142,7 @@ impl Broker {
         at: Option<Timestamp>,
     ) -> Result<(ImportedRecords, bool), ApiError> {
         let source = LeaderArchive::new(self, from);
+        wait_for_transactions(&source, at).await?;
         let mut end = None;
         let log = loop {
             if let Some(log) = source.archive_step(at, &mut end).await? {
@@ -204,6 +205,20 @@ impl Broker {
         let shared = log.files().iter().filter(|file| !unshared.contains(&identity(file)));
         Ok(shared.map(|file| file.size_bytes).sum())
     }
+}
+
+/// A branch ends before an open transaction. Waits for those that would keep acknowledged records up to `at` out of it.
+async fn wait_for_transactions(source: &LeaderArchive<'_>, at: Option<Timestamp>) -> Result<(), ApiError> {
+    let mark = source.mark().await?;
+    if mark.end >= mark.high_watermark {
+        return Ok(());
+    }
+    if let Some(at) = at
+        && source.batch_id_before(mark.id, mark.end).await?.is_some_and(|last| last.append_time > at)
+    {
+        return Ok(());
+    }
+    source.stable_mark(&mut None).await.map(drop)
 }
 
 /// Two entries with the same identity take the space of one file. Files in a backup and on the disks have equal keys.

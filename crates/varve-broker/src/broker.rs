@@ -19,6 +19,7 @@ use crate::groups::{GroupMetrics, PatternCache, Shard, ShardContext, measure_gro
 use crate::health::NodeHealth;
 use crate::limits::CONSUME_BUDGET_BYTES;
 use crate::local_topics::{ReplicaChanges, TopicDefaults};
+use crate::markers::sweep_transactions;
 use crate::memory_budget::MemoryBudget;
 use crate::metrics::{CompactionCounters, OpenStreams};
 use crate::remote::{probe_store, sweep_store};
@@ -27,11 +28,13 @@ use crate::shards::Coordinator;
 use crate::shutdown::Shutdown;
 use crate::stores::{NodeStores, StoreTiming};
 use crate::topics::{ProducerIds, Topics};
+use crate::transactions::{EndedCounters, TransactionContext, TransactionShard};
 use crate::users::Users;
 
 /// The node's topics and its part in the cluster, for front ends of any protocol. It is shared as an `Arc`.
 ///
-/// Requests about records are methods in `produce` and `fetch`, others in `admin`, `cluster_health` and `groups`.
+/// Requests about records are methods in `produce` and `fetch`, others in `admin`, `cluster_health`, `groups` and
+/// `transactions`.
 #[derive(Debug)]
 pub struct Broker {
     /// Disk, network, clock, random numbers and telemetry.
@@ -67,9 +70,13 @@ pub struct Broker {
     pub group_metrics: GroupMetrics,
     /// A consumer group is deleted after this time without members and commits.
     pub group_retention: Duration,
+    /// The longest timeout that a producer may choose for its transactions.
+    pub transaction_timeout_max: Duration,
     pub(crate) authorizer: Option<Authorizer>,
     pub(crate) groups: Coordinator<Shard>,
     pub(crate) group_patterns: PatternCache,
+    pub(crate) transactions: Coordinator<TransactionShard>,
+    pub(crate) ended_transactions: Arc<EndedCounters>,
     pub(crate) peers: Peers,
     pub(crate) forwarder: Forwarder,
     pub(crate) cluster_client: Arc<dyn ClusterClient>,
@@ -110,6 +117,8 @@ pub struct BrokerConfig {
     pub store_timing: StoreTiming,
     /// A consumer group is deleted after this time without members and commits.
     pub group_retention: Duration,
+    /// The longest timeout that a producer may choose for its transactions.
+    pub transaction_timeout_max: Duration,
     /// Bytes of produce requests that are arriving or not yet answered.
     pub produce_bytes_in_flight_max: usize,
 }
@@ -129,6 +138,7 @@ impl Broker {
         tasks.spawn(saving.boxed());
         let forwarder = Forwarder::new(config.peer_client);
         let groups = Coordinator::new();
+        let transactions = Coordinator::new();
         let stores =
             NodeStores::new(config.stores, config.store_timing, &view.identity.cluster_id, &env.telemetry);
         let store = ReplicaStore {
@@ -140,6 +150,7 @@ impl Broker {
             forwarder: forwarder.clone(),
             stores: stores.clone(),
             group_shards: groups.opener(),
+            transaction_shards: transactions.opener(),
         };
         let reconciler = Reconciler::new(store, config.topic_defaults.clone(), changes.clone());
         let (topics, reconciling) = reconciler.start().await;
@@ -203,7 +214,10 @@ impl Broker {
             stores,
             group_metrics,
             group_retention: config.group_retention,
+            transaction_timeout_max: config.transaction_timeout_max,
             groups,
+            transactions,
+            ended_transactions: Arc::default(),
             authorizer: config.authorizer,
             group_patterns: PatternCache::default(),
             peers,
@@ -215,11 +229,29 @@ impl Broker {
     /// Starts the tasks that send requests to the leaders of partitions.
     pub(crate) fn start_coordination(self, tasks: &mut JoinSet<()>) -> Arc<Self> {
         let broker = Arc::new(self);
+        tasks.spawn(broker.coordinate_transactions().boxed());
+        tasks.spawn(sweep_transactions(Arc::clone(&broker)).boxed());
         tasks.spawn(sweep_store(Arc::clone(&broker)).boxed());
         if broker.env.telemetry.exposition().is_some() {
             tasks.spawn(measure_groups(Arc::clone(&broker)).boxed());
         }
         broker
+    }
+
+    fn coordinate_transactions(self: &Arc<Self>) -> impl Future<Output = ()> + use<> {
+        let context = TransactionContext {
+            peers: self.peers.clone(),
+            producer_ids: self.producer_ids.clone(),
+            ended: Arc::clone(&self.ended_transactions),
+            markers: Arc::<Self>::downgrade(self),
+        };
+        let new_shard = move |log| TransactionShard::new(context.clone(), log);
+        self.transactions.clone().run(
+            self.view.this(),
+            self.topics.local.clone(),
+            self.peers.clone(),
+            new_shard,
+        )
     }
 
     /// Returns a function that gives the bytes of memory with records from object stores, for metrics.

@@ -70,6 +70,10 @@ pub struct NodeReport {
     pub leaderless: Vec<PartitionId>,
     /// The shards of the consumer groups that it leads.
     pub shards: Vec<ShardUsage>,
+    /// Descriptions of the transactions that it coordinates, and that cannot write a marker.
+    pub blocked_transactions: Vec<String>,
+    /// Descriptions of those that are open after their timeout.
+    pub late_transactions: Vec<String>,
     /// Its problems with object stores, in words that can follow its name.
     pub store_problems: Vec<String>,
     /// Bytes in the cluster's store, of the partitions that it leads.
@@ -144,6 +148,7 @@ impl Broker {
         warnings.extend(filled_shards(&reports, SHARD_PERCENT_WARNING..100));
         warnings.extend(reports.iter().flat_map(|report| &report.shards).filter_map(filled_share));
         warnings.extend(reports.iter().flat_map(|report| store_problems(&state, report)));
+        warnings.extend(reports.iter().flat_map(|report| report.late_transactions.clone()));
         warnings.truncate(LISTED_MAX);
         ClusterHealth { summary, controller_leader, reports, problems, warnings }
     }
@@ -216,6 +221,7 @@ impl Broker {
             is_damaged.then_some(id)
         });
         let damaged = damaged.take(LISTED_MAX).collect();
+        let (blocked_transactions, late_transactions) = self.overdue_transactions();
         NodeReport {
             node,
             disk_full,
@@ -226,6 +232,8 @@ impl Broker {
             damaged,
             leaderless: self.topics.lost_leaderships(),
             shards: self.shard_usage(),
+            blocked_transactions,
+            late_transactions,
             store_problems: self.stores.problems(),
             remote_bytes: self.topics.sum_of_led(|archive| archive.remote_bytes),
             restoring_bytes: self.topics.sum_of_led(|archive| archive.restoring_bytes),
@@ -314,6 +322,7 @@ impl HealthInput<'_> {
         let many = "have fewer live replicas than they should";
         problems.extend(partitions(&summary.under_replicated, one, many));
         problems.extend(self.lagging());
+        problems.extend(self.reports.iter().flat_map(|report| report.blocked_transactions.clone()));
         problems.extend(filled_shards(self.reports, 100..));
         problems
     }
@@ -497,6 +506,8 @@ mod tests {
             damaged: Vec::new(),
             leaderless: Vec::new(),
             shards: Vec::new(),
+            blocked_transactions: Vec::new(),
+            late_transactions: Vec::new(),
             store_problems: Vec::new(),
             remote_bytes: 0,
             restoring_bytes: 0,

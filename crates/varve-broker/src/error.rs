@@ -27,6 +27,12 @@ pub(crate) fn produce_error(error: ProduceError, at: impl fmt::Display) -> ApiEr
             .with(meta::EXPECTED_SEQUENCE, expected)
             .with(meta::ACTUAL_SEQUENCE, found),
         ProduceError::UnknownProducer { id } => api(Reason::UnknownProducer).with(meta::PRODUCER_ID, id),
+        ProduceError::TransactionNotOpen { id }
+        | ProduceError::TransactionOpen { id }
+        | ProduceError::EpochOutsideTransaction { id } => {
+            api(Reason::TransactionState).with(meta::PRODUCER_ID, id)
+        }
+        ProduceError::TooManyTransactions => overloaded("partition-transactions", message),
         ProduceError::NotLeader { leader } => not_leader(message, leader),
         ProduceError::CommitUnknown => api(Reason::CommitUnknown),
         ProduceError::TooLarge { size_bytes, max_bytes } => {
@@ -180,9 +186,9 @@ pub(crate) fn command_error(error: ProduceError) -> ApiError {
     produce_error(error, "the cluster's metadata")
 }
 
-/// A response of the metadata that does not belong to the command.
-pub(crate) fn unexpected_response() -> ApiError {
-    ApiError::new(Reason::Internal, "the metadata gave an unexpected response")
+/// An answer of the metadata or of a coordinator that does not belong to the request.
+pub(crate) fn unexpected_answer() -> ApiError {
+    ApiError::new(Reason::Internal, "the metadata or a coordinator gave an unexpected answer")
 }
 
 /// A failed change of a Raft group's members or leader.
@@ -363,6 +369,10 @@ mod tests {
                 Reason::OutOfOrderSequence,
             ),
             (ProduceError::UnknownProducer { id }, Reason::UnknownProducer),
+            (ProduceError::TransactionNotOpen { id }, Reason::TransactionState),
+            (ProduceError::TransactionOpen { id }, Reason::TransactionState),
+            (ProduceError::EpochOutsideTransaction { id }, Reason::TransactionState),
+            (ProduceError::TooManyTransactions, Reason::Overloaded),
             (ProduceError::NotLeader { leader: None }, Reason::NoLeader),
             (ProduceError::NotLeader { leader: Some(NodeId::new(2)) }, Reason::NotLeader),
             (ProduceError::CommitUnknown, Reason::CommitUnknown),

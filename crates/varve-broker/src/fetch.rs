@@ -4,6 +4,9 @@
 //!
 //! Offsets can be missing, within batches and between them. A [`Reader`] therefore counts the records that it returns,
 //! and moves its position over the gaps. Clients continue at [`Piece::next_offset`].
+//!
+//! The replica leaves out aborted records, and returns a marker to show how far it has come. Markers are not records, and
+//! no limit counts them. They are only returned among whole batches, because Kafka's clients need them to move on.
 
 mod key_search;
 mod local_replica;
@@ -17,7 +20,9 @@ pub use memory::ReadMemory;
 pub use stream::StreamEvent;
 
 pub(crate) use key_search::{find_newest, read_key};
-pub(crate) use local_replica::{append_time, barrier_before_refusal, begin_read, log_end, tail};
+pub(crate) use local_replica::{
+    append_time, barrier_before_refusal, begin_read, log_end, read_batches, tail,
+};
 
 use std::collections::VecDeque;
 use std::iter::Peekable;
@@ -27,7 +32,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::{Instant, sleep, timeout};
 use varve_authz::Action;
-use varve_replica::{Consistency, Partition, Progress, ProgressWatcher, ReadError, Start};
+use varve_replica::{Consistency, Isolation, Partition, Progress, ProgressWatcher, ReadError, Start};
 use varve_storage::{BoundedRead, StoredBatch};
 use varve_types::{
     ApiError, Batch, BatchError, Compression, Limits, NodeId, Offset, OwnedRecords, Reason, Record, Records,
@@ -40,7 +45,7 @@ use self::store_wait::StoreWait;
 use crate::access::{Permission, RequestContext};
 use crate::broker::Broker;
 use crate::cpu_pool::Effort;
-use crate::error::{is_loading, overloaded};
+use crate::error::{invalid, is_loading, overloaded};
 use crate::forward::{BrokerRequest, LogEnd, LogRange, RemoteReplica};
 pub use crate::forward::{OutOfRange, ReadStart, Tail};
 use crate::limits::{FRESHNESS_TIMEOUT, READ_MEMORY_TIMEOUT, RECORD_OVERHEAD_BYTES, UNPACKED_BYTES_MAX};
@@ -52,6 +57,12 @@ use crate::shutdown::Shutdown;
 /// Pause before the leader is asked whether a read with `until_time` has ended. Meanwhile the read gets records that
 /// were being committed.
 const END_CHECK_PAUSE: Duration = Duration::from_millis(100);
+
+/// The same pause while the read waits for an open transaction.
+const OPEN_TRANSACTION_PAUSE: Duration = Duration::from_secs(1);
+
+/// Time after which a single response has no records, if the read finds only aborted ones.
+const SKIP_TIME: Duration = Duration::from_millis(250);
 
 /// How often a read with `until_time` checks whether the clock of the leader was changed.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(60);
@@ -72,18 +83,19 @@ pub struct FetchRequest {
     /// Largest number of bytes of keys, values and headers, or of batches. The first record or batch is returned even
     /// if it is larger.
     pub bytes_max: Option<u64>,
-    /// Return only the records with this key. A piece can then be empty before the end of the log.
+    /// Return only the records with this key. Requires [`Isolation::ReadCommitted`].
     pub key: Option<Bytes>,
 }
 
 impl FetchRequest {
-    /// A request for all records from an offset on.
+    /// A request for all committed records from an offset on.
     #[must_use]
     pub fn from_offset(offset: Offset, out_of_range: OutOfRange) -> Self {
         let at = Start::Offset(offset);
         let consistency = Consistency::Committed;
+        let isolation = Isolation::ReadCommitted;
         Self {
-            start: ReadStart { at, out_of_range, consistency, min_offset: None },
+            start: ReadStart { at, out_of_range, consistency, isolation, min_offset: None },
             as_batches: false,
             until: None,
             until_time: None,
@@ -103,17 +115,20 @@ pub struct FetchedRecord {
     pub append_time: Timestamp,
 }
 
-/// Records of a partition, in order: the result of one read.
+/// Records of a partition, in order: the result of one read. There may be none before the end of the partition, if the
+/// read has passed aborted records, or those of other keys.
 #[derive(Debug)]
 pub struct Piece {
     /// The records, if records were requested.
     pub records: Vec<FetchedRecord>,
-    /// The batches, if batches were requested.
+    /// The batches, if batches were requested. Any of them can be a marker.
     pub batches: Vec<StoredBatch>,
     /// Where the read continues: after the last record, and after the missing offsets that it has passed since.
     pub next_offset: Offset,
     /// The first offset that the partition keeps.
     pub log_start_offset: Offset,
+    /// The first offset of an open transaction, or else the high watermark.
+    pub last_stable_offset: Offset,
     /// The offset after the last committed record.
     pub high_watermark: Offset,
     /// The memory of a large piece. Keep it until the client has received the piece.
@@ -121,8 +136,9 @@ pub struct Piece {
 }
 
 impl Piece {
+    /// Whether it has no records.
     fn is_empty(&self) -> bool {
-        self.records.is_empty() && self.batches.is_empty()
+        self.records.is_empty() && self.batches.iter().all(|stored| stored.batch.is_marker())
     }
 }
 
@@ -135,9 +151,12 @@ pub struct Reader {
     permission: Permission,
     target: TopicPartition,
     source: Source,
+    isolation: Isolation,
     as_batches: bool,
     /// The lowest offset that the next record can have.
     next: Offset,
+    /// The number of offsets that markers have moved the position by.
+    skipped: u64,
     until: Option<Offset>,
     until_time: Option<Timestamp>,
     /// The records that may still be returned; `None` without a limit.
@@ -210,6 +229,7 @@ impl Source {
     async fn read(
         &mut self,
         target: &TopicPartition,
+        isolation: Isolation,
         from: Offset,
         until: Option<Offset>,
         bytes_max: usize,
@@ -218,7 +238,7 @@ impl Source {
         match self {
             Self::Local { replica, .. } if from > replica.progress().high_watermark => Ok(BoundedRead::EMPTY),
             Self::Local { replica, .. } => {
-                let read = replica.read_within(from, until, bytes_max).await;
+                let read = read_batches(replica, isolation, from, until, bytes_max).await;
                 read.map_err(|error| store_wait.read_error(target, replica, error))
             }
             // The other node compares `from` with its high watermark, which may be newer than the one that is known
@@ -227,16 +247,17 @@ impl Source {
         }
     }
 
-    /// Returns once the high watermark is above `next`. May be cancelled.
+    /// Returns once the replica ends after `next`. May be cancelled.
     async fn wait_for(
         &mut self,
         target: &TopicPartition,
+        isolation: Isolation,
         next: Offset,
         until: Option<Offset>,
     ) -> Result<(), ApiError> {
         match self {
             Self::Local { follower, .. } => follower
-                .wait_for_high_watermark(next.next())
+                .wait_for_end(next.next(), isolation)
                 .await
                 .map(drop)
                 .map_err(|error| target.read_error(error)),
@@ -250,13 +271,17 @@ impl Broker {
     /// fail with `PERMISSION_DENIED`.
     ///
     /// # Errors
-    /// If the start is not valid, or no replica can be read.
+    /// If the request is not valid, or no replica can be read.
     pub async fn open_reader(
         self: &Arc<Self>,
         ctx: &RequestContext,
         target: &TopicPartition,
         request: &FetchRequest,
     ) -> Result<Reader, ApiError> {
+        let isolation = request.start.isolation;
+        if request.key.is_some() && isolation != Isolation::ReadCommitted {
+            return Err(invalid("isolation", "a search by key only finds committed records"));
+        }
         let mut router = Router::new(self, ctx, target);
         let (source, next) = match self.open_source(&mut router, &request.start).await {
             Ok(opened) => opened,
@@ -274,8 +299,10 @@ impl Broker {
             permission: ctx.permission(Action::Consume, &router.target().topic.name).await,
             target: router.target().clone(),
             source,
+            isolation,
             as_batches: request.as_batches,
             next,
+            skipped: 0,
             until: request.until.map(|until| until.min(Offset::MAX)),
             until_time: request.until_time,
             records_left: request.records_max,
@@ -433,6 +460,13 @@ impl Broker {
                     Duration::from_millis(time.get().abs_diff(end.time.get())).min(CLOCK_CHECK_INTERVAL)
                 }
                 Some(end) if end.next_offset <= offset => return,
+                Some(LogEnd { oldest_open: Some((first, since)), .. }) if first <= offset => {
+                    // Append times never decrease, so the read need not wait for a transaction that began too late.
+                    if since >= time {
+                        return;
+                    }
+                    OPEN_TRANSACTION_PAUSE
+                }
                 _ => END_CHECK_PAUSE,
             };
         }
@@ -461,6 +495,12 @@ impl Reader {
     #[must_use]
     pub fn has_ended(&self) -> bool {
         self.ended || self.records_left == Some(0) || self.until.is_some_and(|until| self.next >= until)
+    }
+
+    /// Whether the read has reached the end of its replica, as far as that is known.
+    #[must_use]
+    pub fn is_at_tail(&self) -> bool {
+        self.next >= self.source.range().end(self.isolation)
     }
 
     /// Reads the next piece of at most `bytes_max`, as far as `memory` has room, or one larger record or batch if
@@ -500,11 +540,13 @@ impl Reader {
         Ok(piece)
     }
 
-    /// Reads a piece for a single response. Waits for records that are in a store.
+    /// Reads a piece for a single response. Waits for records that are in a store, and continues after aborted ones.
     async fn read_single(&mut self, budget: &ClientBudget) -> Result<Piece, ApiError> {
         let mut memory = ReadMemory::for_piece(budget);
+        let mut skipping_since = None;
         loop {
             let from = self.next;
+            let skipped = self.skipped;
             let piece = self.read(usize::MAX, &mut memory).await?;
             // A search could pass any number of files, so it returns its progress.
             let has_searched = self.key_filter.is_some() && self.next > from;
@@ -515,6 +557,16 @@ impl Reader {
                     () = self.broker.shutdown.begun() => return Err(Shutdown::error()),
                     loaded = Box::pin(self.store_wait.wait(&self.target)) => loaded?,
                 }
+                memory = ReadMemory::for_piece(budget);
+                continue;
+            }
+            if self.skipped > skipped
+                && piece.is_empty()
+                && !self.has_ended()
+                && !self.is_at_tail()
+                && skipping_since.get_or_insert_with(Instant::now).elapsed() < SKIP_TIME
+            {
+                drop(memory);
                 memory = ReadMemory::for_piece(budget);
                 continue;
             }
@@ -539,7 +591,7 @@ impl Reader {
             match self.store_wait.is_loading() {
                 // Boxed, because most reads never need memory for this.
                 true => Box::pin(self.store_wait.wait(&self.target)).await,
-                false => self.source.wait_for(&self.target, self.next, until).await,
+                false => self.source.wait_for(&self.target, self.isolation, self.next, until).await,
             }
         };
         tokio::select! {
@@ -557,11 +609,19 @@ impl Reader {
     /// A piece without records, with the current bounds of the partition.
     #[must_use]
     pub fn empty_piece(&self) -> Piece {
-        let LogRange { log_start_offset, high_watermark } = self.source.range();
+        let LogRange { log_start_offset, last_stable_offset, high_watermark } = self.source.range();
         let records = Vec::new();
         let batches = Vec::new();
         let next_offset = self.next;
-        Piece { records, batches, next_offset, log_start_offset, high_watermark, memory: None }
+        Piece {
+            records,
+            batches,
+            next_offset,
+            log_start_offset,
+            last_stable_offset,
+            high_watermark,
+            memory: None,
+        }
     }
 
     /// Counts the records of a piece as consumed.
@@ -571,7 +631,7 @@ impl Reader {
         for FetchedRecord { record, .. } in &piece.records {
             bytes += payload_bytes(record);
         }
-        for stored in &piece.batches {
+        for stored in piece.batches.iter().filter(|stored| !stored.batch.is_marker()) {
             count += u64::from(stored.batch.record_count());
             bytes += stored.batch.size_bytes();
         }
@@ -588,6 +648,12 @@ impl Reader {
         let mut batches = self.read_source(bytes_max, memory).await?;
         let mut taken = 0;
         for stored in &batches {
+            if stored.batch.is_marker() && !self.is_too_late(stored.append_time) {
+                taken += 1;
+                memory.count(stored.batch.size_bytes());
+                self.skip(&stored.batch);
+                continue;
+            }
             self.advance_to(stored.batch.base_offset());
             if self.has_ended() {
                 break;
@@ -624,6 +690,13 @@ impl Reader {
         Ok(())
     }
 
+    /// Moves the position over a marker, and over the aborted records that it stands for.
+    fn skip(&mut self, marker: &Batch) {
+        let from = self.next;
+        self.advance_to(marker.last_offset().next());
+        self.skipped += self.next.get() - from.get();
+    }
+
     /// Moves the position forward to `offset`, but not beyond `until`.
     fn advance_to(&mut self, offset: Offset) {
         let offset = self.until.map_or(offset, |until| until.min(offset));
@@ -631,8 +704,10 @@ impl Reader {
     }
 
     /// How far the replica is read at a time: no further than the remaining records reach if no offsets are missing.
+    /// Within aborted records, the distance doubles with each read.
     fn source_until(&self) -> Option<Offset> {
-        let by_count = self.records_left.map(|left| self.next.checked_add(left).unwrap_or(Offset::MAX));
+        let offsets = self.records_left.map(|left| left.saturating_add(self.skipped));
+        let by_count = offsets.map(|offsets| self.next.checked_add(offsets).unwrap_or(Offset::MAX));
         [self.until, by_count].into_iter().flatten().min()
     }
 
@@ -700,8 +775,8 @@ impl Reader {
         Ok(())
     }
 
-    /// Unpacks the next batch, or the next part of a large one. Returns false if there is none, if it is too late for
-    /// this read, or if there is no memory for it.
+    /// Unpacks the next batch, or the next part of a large one, or skips a marker. Returns false if there is none, if it
+    /// is too late for this read, or if there is no memory for it.
     async fn unpack_next_batch(
         &mut self,
         bytes_max: usize,
@@ -720,6 +795,12 @@ impl Reader {
         if self.is_too_late(append_time) {
             self.ended = true;
             return Ok(false);
+        }
+        if batch.is_marker() {
+            self.skip(&batch);
+            self.fetched.pop_front();
+            // The piece ends here if the replica would be read again, because any number of aborted records can follow.
+            return Ok(!self.fetched.is_empty());
         }
         let effort = Effort::to_unpack(&batch, self.next);
         let next = self.next;
@@ -747,8 +828,9 @@ impl Reader {
         }
         let until = self.source_until();
         loop {
+            let Self { ref target, isolation, next, .. } = *self;
             let read =
-                match self.source.read(&self.target, self.next, until, bytes_max, &mut self.store_wait).await
+                match self.source.read(target, isolation, next, until, bytes_max, &mut self.store_wait).await
                 {
                     Ok(read) => read,
                     // Boxed, because most reads never need memory for this.
@@ -768,7 +850,8 @@ impl Reader {
     async fn change_source(&mut self, error: ApiError, bytes_max: usize) -> Result<BoundedRead, ApiError> {
         let Self { broker, ctx, target, next, .. } = &*self;
         let until = self.source_until();
-        let start = &FetchRequest::from_offset(*next, OutOfRange::Wait).start;
+        let start = FetchRequest::from_offset(*next, OutOfRange::Wait).start;
+        let start = &ReadStart { isolation: self.isolation, ..start };
         let read = |node| async move {
             let (mut remote, _) = broker.forwarder.begin_read(node, target, start).await?;
             let batches = remote.read(*next, until, bytes_max).await?;

@@ -19,11 +19,13 @@ use tokio::time::timeout;
 use varve_env::telemetry::TraceContext;
 use varve_net::{Payload, PeerAnswer, PeerClient, PeerLane, PeerUnreachable};
 use varve_replica::{
-    Acks, ArchiveStatus, BatchId, Consistency, MarkId, Newest, Partition, Produce, Produced, Progress,
-    Searched, Start,
+    Acks, ArchiveStatus, BatchId, Consistency, Isolation, MarkId, Newest, Partition, Produce, Produced,
+    Progress, Searched, Start,
 };
 use varve_storage::{BoundedRead, StoredBatch};
-use varve_types::{ApiError, Batch, Index, NodeId, Offset, PartitionId, Reason, Term, Timestamp};
+use varve_types::{
+    ApiError, Batch, Index, Marker, NodeId, Offset, PartitionId, Reason, Term, Timestamp, TransactionNumber,
+};
 
 use crate::error::timed_out;
 use crate::limits::{
@@ -38,16 +40,18 @@ const READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// Longest wait for batches. The largest ones take half a minute over a link with 2 Mbit/s.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A request to another node. Partition 0 is the controller's group. `G` is the request for a consumer group, which
-/// only its sender and `peer_service` have to know.
+/// A request to another node. Partition 0 is the controller's group. `G` and `T` are the requests for consumer groups and
+/// transactions, which only their senders and `peer_service` have to know.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum BrokerRequest<G = ()> {
+pub(crate) enum BrokerRequest<G = (), T = ()> {
     /// Append the batch in the body. The answer is [`Produced`].
     Produce {
         partition: PartitionId,
         expected_offset: Option<Offset>,
         acks: Acks,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        transaction: Option<TransactionNumber>,
         /// The batch's place in a trace, as a `traceparent` header has it.
         trace: Option<String>,
     },
@@ -55,7 +59,14 @@ pub(crate) enum BrokerRequest<G = ()> {
     BeginRead { partition: PartitionId, start: ReadStart },
     /// Read batches of at most `bytes_max` from an offset, after a wait for new ones of at most `wait_ms`. The answer is
     /// [`FetchAnswer`].
-    Fetch { partition: PartitionId, from: Offset, until: Option<Offset>, bytes_max: usize, wait_ms: u64 },
+    Fetch {
+        partition: PartitionId,
+        isolation: Isolation,
+        from: Offset,
+        until: Option<Offset>,
+        bytes_max: usize,
+        wait_ms: u64,
+    },
     /// Do one step of a search for the records of a key. The answer is a [`FetchAnswer`] and a [`KeyPosition`].
     ReadKey { partition: PartitionId, query: KeyQuery },
     /// Do one step of a search for the newest record of a key. The answer is [`Newest`].
@@ -76,6 +87,10 @@ pub(crate) enum BrokerRequest<G = ()> {
     CanReach { node: NodeId },
     /// Serve a request for a consumer group, on the leader of its shard. The answer is a `GroupAnswer`.
     Group { shard: PartitionId, group: Arc<str>, request: G },
+    /// Serve a request about transactions, on the leader of a shard. The answer is a `TransactionAnswer`.
+    Transaction { shard: PartitionId, request: T },
+    /// End a transaction in partitions that the receiver leads. The answer lists those that may still lack the marker.
+    WriteMarkers { marker: Marker, partitions: Vec<PartitionId> },
     /// Compare these committed offsets with the logs of their partitions, which the receiver leads. The answer is an
     /// `Option` of a position for each.
     Positions { partitions: Vec<(PartitionId, Option<Offset>)> },
@@ -115,6 +130,7 @@ pub(crate) enum ArchiveAnswer {
     Mark {
         id: MarkId,
         end: Offset,
+        high_watermark: Offset,
         tail_bytes: u64,
     },
     BatchId(Option<BatchId>),
@@ -140,7 +156,9 @@ pub struct ReadStart {
     pub out_of_range: OutOfRange,
     /// Whether the replica must know everything that was acknowledged before the read.
     pub consistency: Consistency,
-    /// Wait until the replica has applied all records before this offset.
+    /// Which records of transactions are read, and therefore where the partition ends.
+    pub isolation: Isolation,
+    /// Wait until the replica ends at this offset or later.
     pub min_offset: Option<Offset>,
 }
 
@@ -161,13 +179,22 @@ pub enum OutOfRange {
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct LogRange {
     pub(crate) log_start_offset: Offset,
+    pub(crate) last_stable_offset: Offset,
     pub(crate) high_watermark: Offset,
 }
 
 impl LogRange {
     pub(crate) fn of(replica: &Partition) -> Self {
-        let Progress { log_start_offset, high_watermark, .. } = replica.progress();
-        Self { log_start_offset, high_watermark }
+        let Progress { log_start_offset, last_stable_offset, high_watermark, .. } = replica.progress();
+        Self { log_start_offset, last_stable_offset, high_watermark }
+    }
+
+    /// As [`Progress::end`].
+    pub(crate) fn end(&self, isolation: Isolation) -> Offset {
+        match isolation {
+            Isolation::ReadCommitted => self.last_stable_offset,
+            Isolation::ReadUncommitted => self.high_watermark,
+        }
     }
 }
 
@@ -233,6 +260,8 @@ pub(crate) struct NewestQuery {
 pub struct Tail {
     /// The first offset that is kept.
     pub log_start_offset: Offset,
+    /// The first offset of an open transaction, or else the high watermark.
+    pub last_stable_offset: Offset,
     /// The offset after the last committed record.
     pub high_watermark: Offset,
     /// The leader's term.
@@ -250,6 +279,8 @@ pub(crate) struct LogEnd {
     pub(crate) next_offset: Offset,
     /// Later records get this append time, or a later one.
     pub(crate) time: Timestamp,
+    /// The offset and the append time of the first record of the oldest open transaction.
+    pub(crate) oldest_open: Option<(Offset, Timestamp)>,
 }
 
 /// A node's report about its replica of a partition.
@@ -285,6 +316,7 @@ impl ReplicaReport {
         let size_bytes = status.size_bytes;
         let size = ReplicaSize {
             log_start_offset: progress.log_start_offset,
+            last_stable_offset: progress.last_stable_offset,
             high_watermark: progress.high_watermark,
             size_bytes,
             archive: ArchiveSummary::of(&status.archive),
@@ -302,6 +334,8 @@ impl ReplicaReport {
 pub struct ReplicaSize {
     /// The first offset that is kept.
     pub log_start_offset: Offset,
+    /// The first offset of an open transaction, or else the high watermark.
+    pub last_stable_offset: Offset,
     /// The first offset that is not committed.
     pub high_watermark: Offset,
     /// Bytes on disk, of the archive and the tail.
@@ -377,6 +411,7 @@ type Polls = Arc<Mutex<BTreeMap<PollKey, WeakShared<BoxFuture<'static, Polled>>>
 struct PollKey {
     node: NodeId,
     partition: PartitionId,
+    isolation: Isolation,
     from: Offset,
     until: Option<Offset>,
 }
@@ -411,6 +446,7 @@ impl Forwarder {
             partition: target.id(),
             expected_offset: produce.expected_offset,
             acks: produce.acks,
+            transaction: produce.transaction,
             trace: produce.trace.map(TraceContext::to_traceparent),
         };
         let payload = Payload::new(vec![encode_head(&request).into(), produce.batch.as_bytes().clone()]);
@@ -432,7 +468,7 @@ impl Forwarder {
         &self,
         time_max: Duration,
         node: NodeId,
-        request: &BrokerRequest<impl Serialize>,
+        request: &BrokerRequest<impl Serialize, impl Serialize>,
     ) -> Result<T, ApiError> {
         let call = self.client.call(node.get(), PeerLane::Other, Bytes::from(encode_head(request)).into());
         match timeout(time_max, call).await {
@@ -545,8 +581,9 @@ impl Forwarder {
         let guard = PollGuard { polls: Arc::clone(&self.polls), key };
         let poll = async move {
             let _guard = guard;
-            let PollKey { node, partition, from, until } = key;
-            let request = fetch_request(partition, from, until, STREAM_PIECE_BYTES_SMALL, PEER_POLL_MAX);
+            let PollKey { node, partition, isolation, from, until } = key;
+            let request =
+                fetch_request(partition, isolation, from, until, STREAM_PIECE_BYTES_SMALL, PEER_POLL_MAX);
             let payload = Bytes::from(encode_head(&request)).into();
             let answer = client.call(node.get(), PeerLane::Other, payload).await;
             let (head, body) = decode_answer(node, answer.map_err(|error| unreachable(&error))?)?;
@@ -586,7 +623,8 @@ impl Forwarder {
             self.read_on(lane, node, &request, FRESHNESS_TIMEOUT + READ_TIMEOUT).await?;
         let forwarder = self.clone();
         let range = watch::Sender::new(range);
-        Ok((RemoteReplica { forwarder, node, partition, range, poll: None, received: None }, next))
+        let isolation = start.isolation;
+        Ok((RemoteReplica { forwarder, node, partition, isolation, range, poll: None, received: None }, next))
     }
 }
 
@@ -612,6 +650,7 @@ pub(crate) struct RemoteReplica {
     forwarder: Forwarder,
     node: NodeId,
     partition: PartitionId,
+    isolation: Isolation,
     /// The range that the last answer reported.
     range: watch::Sender<LogRange>,
     /// A request that waits for records from an offset on. It is kept when its caller stops waiting, so that there is
@@ -637,7 +676,7 @@ impl RemoteReplica {
         self.range.subscribe()
     }
 
-    /// As [`varve_replica::Partition::read_within`].
+    /// As [`read_batches`](crate::fetch::read_batches).
     pub(crate) async fn read(
         &mut self,
         from: Offset,
@@ -649,7 +688,7 @@ impl RemoteReplica {
         {
             return Ok(BoundedRead::Batches(batches));
         }
-        let request = fetch_request(self.partition, from, until, bytes_max, Duration::ZERO);
+        let request = fetch_request(self.partition, self.isolation, from, until, bytes_max, Duration::ZERO);
         let (head, body) = self.forwarder.read(self.node, &request, FETCH_TIMEOUT).await?;
         let (range, read) = decode_batches(self.node, head, body)?;
         self.range.send_replace(range);
@@ -665,7 +704,7 @@ impl RemoteReplica {
         Ok((read, position))
     }
 
-    /// Returns once the high watermark is above `next`. May be cancelled and called again.
+    /// Returns once the replica ends after `next`. May be cancelled and called again.
     pub(crate) async fn wait_for(&mut self, next: Offset, until: Option<Offset>) -> Result<(), ApiError> {
         loop {
             if self.received.as_ref().is_some_and(|(from, _)| *from == next) {
@@ -674,9 +713,8 @@ impl RemoteReplica {
             let poll = match &self.poll {
                 Some((from, poll)) if *from == next => poll.clone(),
                 _ => {
-                    let node = self.node;
-                    let partition = self.partition;
-                    self.forwarder.poll(PollKey { node, partition, from: next, until })
+                    let Self { node, partition, isolation, .. } = *self;
+                    self.forwarder.poll(PollKey { node, partition, isolation, from: next, until })
                 }
             };
             self.poll = Some((next, poll.clone()));
@@ -693,13 +731,14 @@ impl RemoteReplica {
 
 fn fetch_request(
     partition: PartitionId,
+    isolation: Isolation,
     from: Offset,
     until: Option<Offset>,
     bytes_max: usize,
     wait: Duration,
 ) -> BrokerRequest {
     let wait_ms = u64::try_from(wait.as_millis()).unwrap_or(u64::MAX);
-    BrokerRequest::Fetch { partition, from, until, bytes_max, wait_ms }
+    BrokerRequest::Fetch { partition, isolation, from, until, bytes_max, wait_ms }
 }
 
 /// Decodes the batches of an answer to [`BrokerRequest::Fetch`].
@@ -757,6 +796,11 @@ mod tests {
     use varve_net::{PeerHandler, PeerNetwork};
     use varve_types::{BatchBuilder, Compression};
 
+    fn range_until(end: u64) -> LogRange {
+        let end = Offset::new(end);
+        LogRange { log_start_offset: Offset::new(0), last_stable_offset: end, high_watermark: end }
+    }
+
     /// Another node with an empty partition, which gets its first record after `produced`.
     #[derive(Clone, Default)]
     struct OtherNode {
@@ -780,7 +824,7 @@ mod tests {
                 batch.push(Timestamp::new(0), None, Some(b"v"), &[]).unwrap();
                 let append_time = Timestamp::new(0);
                 let stored = StoredBatch { term: Term::new(0), append_time, batch: batch.build().unwrap() };
-                let range = LogRange { log_start_offset: Offset::new(0), high_watermark: Offset::new(1) };
+                let range = range_until(1);
                 let head = FetchAnswer { range, batches: vec![BatchHead::of(&stored)], too_large: None };
                 Payload::new(vec![encode_head(&Ok::<_, ()>(head)).into(), stored.batch.into_bytes()])
             }
@@ -851,12 +895,12 @@ mod tests {
         let node = OtherNode::default();
         let forwarder = forwarder_over(NodeId::new(1), node.clone());
         let wait = |_| {
-            let range = LogRange { log_start_offset: Offset::new(0), high_watermark: Offset::new(0) };
             let mut replica = RemoteReplica {
                 forwarder: forwarder.clone(),
                 node: NodeId::new(2),
                 partition: PartitionId::new(1),
-                range: watch::Sender::new(range),
+                isolation: Isolation::default(),
+                range: watch::Sender::new(range_until(0)),
                 poll: None,
                 received: None,
             };

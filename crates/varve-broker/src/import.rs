@@ -15,7 +15,7 @@ use varve_types::{ApiError, NodeId, PartitionId, Reason, Timestamp, TopicName, m
 
 use crate::archive_requests::is_interrupted;
 use crate::broker::Broker;
-use crate::error::{invalid, metadata_error, unexpected_response};
+use crate::error::{invalid, metadata_error, unexpected_answer};
 use crate::local_topics::Topic;
 use crate::shutdown::Shutdown;
 use crate::topics::Topics;
@@ -84,7 +84,7 @@ impl TopicImport {
                 Ok(Response::Topic(first_partition)) => {
                     Ok(Self { topics, name, first_partition, is_complete: false })
                 }
-                Ok(_) => Err(unexpected_response()),
+                Ok(_) => Err(unexpected_answer()),
                 Err(error) => Err(error),
             };
             drop(sender.send(import));
@@ -222,9 +222,9 @@ impl Broker {
     }
 }
 
-/// Sets the retention by time that a request asks for: `None` changes nothing, and `Some(None)` keeps records for ever.
-pub(crate) fn with_retention(settings: &TopicSettings, retention_ms: Option<Option<u64>>) -> TopicSettings {
-    let retention_ms = retention_ms.map(|ms| ms.unwrap_or(0)).or(settings.retention_ms);
+/// Sets the retention by time that a request asks for: `None` changes nothing, and 0 keeps records for ever.
+pub(crate) fn with_retention(settings: &TopicSettings, retention_ms: Option<u64>) -> TopicSettings {
+    let retention_ms = retention_ms.or(settings.retention_ms);
     TopicSettings { retention_ms, ..settings.clone() }
 }
 

@@ -12,7 +12,7 @@ const LAYERS: [&[&str]; 7] = [
     &["cluster", "users"],
     &["local_topics", "forward", "health", "replicas"],
     &["topics", "route", "produce", "fetch", "admin"],
-    &["shards", "groups"],
+    &["shards", "transactions", "groups", "markers"],
     &["archive_requests", "remote", "import", "backup", "branch"],
     &["cluster_health", "broker", "peer_service"],
 ];

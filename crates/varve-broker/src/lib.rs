@@ -1,4 +1,4 @@
-//! The broker: produce, fetch, topics, consumer groups and the cluster, for any client protocol.
+//! The broker: produce, fetch, topics, consumer groups, transactions and the cluster, for any client protocol.
 //!
 //! A front end decodes a request, calls the [`Broker`] with the types of this crate, and encodes the result. Requests
 //! for partitions that another node leads go there over peer connections, which front ends do not notice.
@@ -25,6 +25,7 @@ mod import;
 mod layers;
 pub mod limits;
 mod local_topics;
+mod markers;
 mod memory_budget;
 pub mod metrics;
 mod peer_service;
@@ -38,6 +39,7 @@ mod stores;
 #[cfg(test)]
 mod test_cluster;
 pub mod topics;
+pub mod transactions;
 pub mod users;
 
 pub use access::{Principal, RequestContext};

@@ -10,13 +10,13 @@ use serde::Serialize;
 use tokio::time::timeout;
 use varve_env::telemetry::TraceContext;
 use varve_net::{PEER_PAYLOAD_BYTES_MAX, Payload, PeerHandler, PeerLane};
-use varve_replica::{Partition, Peers, Produce};
+use varve_replica::{Isolation, Partition, Peers, Produce};
 use varve_storage::{BoundedRead, StoredBatch};
 use varve_types::{ApiError, Batch, NodeId, Offset, PartitionId, Reason};
 
 use crate::access::{Principal, RequestContext};
 use crate::broker::Broker;
-use crate::fetch::{ReadMemory, begin_read, find_newest, log_end, read_key, tail};
+use crate::fetch::{ReadMemory, begin_read, find_newest, log_end, read_batches, read_key, tail};
 use crate::forward::{
     BatchHead, BeginReadAnswer, BrokerRequest, FetchAnswer, KeyQuery, LogRange, ReplicaReport, decode,
     encode_head,
@@ -28,6 +28,7 @@ use crate::memory_budget::{Client, ClientBudget, MemoryBudget, with_memory};
 use crate::produce::{BatchSize, local_outcome};
 use crate::route::INITIAL_SYNC_TIMEOUT;
 use crate::shutdown::Shutdown;
+use crate::transactions::TransactionRequest;
 
 /// The context of work for another node, which has authorized its client.
 const PEER_CONTEXT: RequestContext =
@@ -67,7 +68,9 @@ impl PeerHandler for PeerService {
                     let error = ApiError::new(Reason::NoLeader, "the node is starting");
                     return std::future::ready(encode_error(error)).boxed();
                 };
-                let Some((request, body)) = decode::<BrokerRequest<GroupRequest>>(request) else {
+                let Some((request, body)) =
+                    decode::<BrokerRequest<GroupRequest, TransactionRequest>>(request)
+                else {
                     tracing::warn!(from, ?lane, "a peer's request is malformed: check its version");
                     let error = ApiError::new(Reason::Internal, "the request is malformed");
                     return std::future::ready(encode_error(error)).boxed();
@@ -106,12 +109,12 @@ fn limit_size(answer: Payload) -> Payload {
 /// polled in that order, and [`Partition::enqueue_in_order`] is the first future that a batch awaits.
 async fn serve(
     broker: &Broker,
-    request: BrokerRequest<GroupRequest>,
+    request: BrokerRequest<GroupRequest, TransactionRequest>,
     body: Bytes,
     budget: &ClientBudget,
 ) -> Result<Payload, ApiError> {
     Ok(match request {
-        BrokerRequest::Produce { partition, expected_offset, acks, trace } => {
+        BrokerRequest::Produce { partition, expected_offset, acks, transaction, trace } => {
             let (target, replica) = local_replica(broker, partition)?;
             // The frame's checksum covers the batch, and the sender has validated it. The header is checked here,
             // because an entry that the log refuses would stop the replica.
@@ -120,7 +123,8 @@ async fn serve(
                 .map_err(|error| ApiError::new(Reason::InvalidBatch, error.to_string()))?;
             let trace = trace.and_then(|trace| TraceContext::parse(trace.as_bytes()));
             // Only the batches of Kafka's clients may set `accept_unknown_producer`. They are not forwarded.
-            let produce = Produce { batch, expected_offset, acks, accept_unknown_producer: false, trace };
+            let produce =
+                Produce { batch, expected_offset, acks, accept_unknown_producer: false, transaction, trace };
             append(broker, &target, &replica, produce).await?
         }
         BrokerRequest::BeginRead { partition, start } => {
@@ -128,15 +132,16 @@ async fn serve(
             let next = begin_read(&target, &replica, &start).await?;
             encode_answer(BeginReadAnswer { next, range: LogRange::of(&replica) })
         }
-        BrokerRequest::Fetch { partition, from, until, bytes_max, wait_ms } => {
+        BrokerRequest::Fetch { partition, isolation, from, until, bytes_max, wait_ms } => {
             // This node may have been restarted since the read began.
             let (target, replica) = readable_replica(broker, partition).await?;
             // A greater offset has no successor.
             let from = from.min(Offset::new(Offset::MAX.get() - 1));
             if wait_ms > 0 {
-                wait_for_records(broker, &target, &replica, from, Duration::from_millis(wait_ms)).await?;
+                let time_max = Duration::from_millis(wait_ms);
+                wait_for_records(broker, &target, &replica, isolation, from, time_max).await?;
             }
-            fetch(&target, &replica, from, until, bytes_max, budget).await?
+            fetch(&target, &replica, isolation, from, until, bytes_max, budget).await?
         }
         BrokerRequest::ReadKey { partition, query } => {
             let (target, replica) = readable_replica(broker, partition).await?;
@@ -173,6 +178,13 @@ async fn serve(
         BrokerRequest::Group { shard, group, request } => {
             let (target, _) = local_replica(broker, shard)?;
             encode_answer(broker.serve_group(&target, &group, request).await?)
+        }
+        BrokerRequest::Transaction { shard, request } => {
+            let (target, _) = local_replica(broker, shard)?;
+            encode_answer(broker.serve_transaction(&target, request).boxed().await?)
+        }
+        BrokerRequest::WriteMarkers { marker, partitions } => {
+            encode_answer(broker.write_markers_here(marker, partitions).await)
         }
         BrokerRequest::Positions { partitions } => encode_answer(broker.positions(partitions).await),
         BrokerRequest::Archive { partition, request } => {
@@ -238,19 +250,21 @@ async fn append(
 async fn fetch(
     target: &TopicPartition,
     replica: &Partition,
+    isolation: Isolation,
     from: Offset,
     until: Option<Offset>,
     bytes_max: usize,
     budget: &ClientBudget,
 ) -> Result<Payload, ApiError> {
     let range = LogRange::of(replica);
-    if from >= range.high_watermark {
+    if from >= range.end(isolation) {
         return Ok(encode_answer(FetchAnswer { range, batches: Vec::new(), too_large: None }));
     }
     let mut memory = ReadMemory::new(budget.clone(), bytes_max.min(STREAM_PIECE_BYTES_MAX));
     let mut limit = memory.bytes_left();
     let (batches, too_large) = loop {
-        match replica.read_within(from, until, limit).await.map_err(|error| target.read_error(error))? {
+        let read = read_batches(replica, isolation, from, until, limit).await;
+        match read.map_err(|error| target.read_error(error))? {
             BoundedRead::Batches(batches) => break (batches, None),
             // The other node has to reserve memory for it first.
             BoundedRead::TooLarge { bytes, append_time } if bytes > bytes_max => {
@@ -311,6 +325,7 @@ async fn wait_for_records(
     broker: &Broker,
     target: &TopicPartition,
     replica: &Partition,
+    isolation: Isolation,
     from: Offset,
     time_max: Duration,
 ) -> Result<(), ApiError> {
@@ -319,7 +334,7 @@ async fn wait_for_records(
         biased;
         () = broker.shutdown.begun() => Err(Shutdown::error()),
         () = target.topic.deleted() => Err(target.topic.deleted_error()),
-        more = timeout(time_max.min(PEER_POLL_MAX), follower.wait_for_high_watermark(from.next())) => match more {
+        more = timeout(time_max.min(PEER_POLL_MAX), follower.wait_for_end(from.next(), isolation)) => match more {
             Ok(Err(error)) => Err(target.read_error(error)),
             Ok(Ok(_)) | Err(_) => Ok(()),
         },
@@ -345,6 +360,7 @@ mod tests {
         let partition = cluster.create_leaderless_topic("events").await.id();
         let fetch = BrokerRequest::Fetch {
             partition,
+            isolation: Isolation::default(),
             from: Offset::default(),
             until: None,
             bytes_max: 1,
@@ -371,7 +387,9 @@ mod tests {
             .unwrap();
         let (target, replica) = broker.topics.local.open_replicas().remove(0);
         let budget = budget();
-        let read = |bytes_max| fetch(&target, &replica, Offset::default(), None, bytes_max, &budget);
+        let read = |bytes_max| {
+            fetch(&target, &replica, Isolation::default(), Offset::default(), None, bytes_max, &budget)
+        };
         assert!(within(read(bytes - 1)).await.unwrap().len_bytes() < 1_000, "the answer only has its size");
         let unsent = budget.try_reserve(PEER_FETCH_BUDGET_BYTES).unwrap();
         let mut waiting = Box::pin(read(bytes));

@@ -20,7 +20,7 @@ use tokio::time::{sleep, timeout};
 use varve_authz::{Action, Object};
 use varve_controller::Command;
 use varve_env::store::{ObjectStore, StoreError, StoreErrorKind, StoreUrl};
-use varve_replica::{FileEntry, FileName, Place, upload_of_key};
+use varve_replica::{FileEntry, Place, upload_of_key};
 use varve_types::{ApiError, NodeId, Reason, Timestamp};
 
 use crate::access::RequestContext;
@@ -31,7 +31,7 @@ use crate::error::{metadata_error, store_error};
 use crate::forward::BrokerRequest;
 use crate::limits::{CHANGE_TIMEOUT, REPORTS_AT_ONCE};
 use crate::local_topics::{Topic, TopicPartition};
-use crate::stores::NodeStores;
+use crate::stores::{NodeStores, decode_json, encode_json};
 
 const FILES: &str = "files";
 const GARBAGE: &str = "garbage";
@@ -389,16 +389,13 @@ impl Garbage {
         expired.map(|(upload, _)| *upload).collect()
     }
 
-    /// A line with the SHA-256 of the rest, which is JSON. A damaged time could otherwise delete a file too early.
+    /// JSON with a checksum. A damaged time could otherwise delete a file too early.
     fn encode(&self) -> Bytes {
-        let json = serde_json::to_string(&self.0).expect("JSON supports maps of numbers");
-        format!("{}\n{json}", FileName::of(json.as_bytes())).into()
+        encode_json(&self.0)
     }
 
     fn decode(bytes: &[u8]) -> Option<Self> {
-        let (checksum, json) = str::from_utf8(bytes).ok()?.split_once('\n')?;
-        let is_intact = checksum == FileName::of(json.as_bytes()).to_string();
-        is_intact.then(|| serde_json::from_str(json).ok().map(Self))?
+        decode_json(bytes).map(Self)
     }
 }
 

@@ -16,7 +16,7 @@ use varve_replica::{
     COMMAND_BYTES_MAX, COMMAND_STATE_BYTES_MAX, CommandLog, CommandLogSettings, Partition, Peers,
     ProduceError, StateMachine,
 };
-use varve_types::{ApiError, NodeId, PartitionId, Reason, Term, meta};
+use varve_types::{ApiError, NodeId, PartitionId, Reason, Term, Timestamp, meta};
 
 use crate::access::RequestContext;
 use crate::broker::Broker;
@@ -271,6 +271,16 @@ impl<S: ShardMachine> ShardLog<S> {
     /// The state that this replica has applied. It is only sure to be current after [`ShardLog::barrier`].
     pub(crate) fn state(&self) -> Arc<S> {
         self.commands.state()
+    }
+
+    /// Watches [`ShardLog::state`].
+    pub(crate) fn follow(&self) -> watch::Receiver<Arc<S>> {
+        self.commands.follow()
+    }
+
+    /// The append time of a command that is proposed now.
+    pub(crate) fn append_time(&self) -> Timestamp {
+        self.commands.append_time()
     }
 
     pub(crate) fn partition(&self) -> &Partition {

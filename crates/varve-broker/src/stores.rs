@@ -9,11 +9,18 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt, stream};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 use varve_env::store::{Object, ObjectStore, StoreError, StoreErrorKind, StoreUrl, Stores};
 use varve_env::telemetry::{Counter, KeyValue, Telemetry, catalogue};
-use varve_replica::FileStores;
+use varve_replica::{FileName, FileStores};
 use varve_types::PartitionId;
+
+/// The start of a JSON object in a store, with the version of the format. The checksum and the content follow.
+const JSON_START: &str = r#"{"version":1,"sha256":""#;
+const JSON_CONTENT: &str = r#"","content":"#;
+const JSON_END: &str = "}\n";
 
 /// The timing of the periodic work on the cluster's store. Only tests and the simulation change it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,10 +46,10 @@ impl Default for StoreTiming {
 
 /// The object stores as this node uses them. A clone is another handle.
 #[derive(Clone, Debug)]
-pub struct NodeStores(Arc<Shared>);
+pub struct NodeStores(Arc<NodeStoresState>);
 
 #[derive(Debug)]
-struct Shared {
+struct NodeStoresState {
     stores: Arc<dyn Stores>,
     timing: StoreTiming,
     cluster_id: String,
@@ -75,7 +82,7 @@ impl NodeStores {
         cluster_id: &str,
         telemetry: &Telemetry,
     ) -> Self {
-        Self(Arc::new(Shared {
+        Self(Arc::new(NodeStoresState {
             stores,
             timing,
             cluster_id: cluster_id.to_owned(),
@@ -233,5 +240,36 @@ impl ObjectStore for MeasuredStore {
             deleted
         }
         .boxed()
+    }
+}
+
+/// Encodes an object for a store as JSON with a SHA-256 (`docs/backup-format.md`).
+pub(crate) fn encode_json(content: &impl Serialize) -> Bytes {
+    let content = serde_json::to_string(content).expect("the keys of all maps are strings or numbers");
+    format!("{JSON_START}{}{JSON_CONTENT}{content}{JSON_END}", FileName::of(content.as_bytes())).into()
+}
+
+/// The inverse of [`encode_json`]; `None` if the object is damaged, or has another version.
+pub(crate) fn decode_json<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
+    let text = str::from_utf8(bytes).ok()?.strip_prefix(JSON_START)?.strip_suffix(JSON_END)?;
+    let (checksum, content) = text.split_once(JSON_CONTENT)?;
+    let is_intact = FileName::of(content.as_bytes()).to_string() == checksum;
+    is_intact.then(|| serde_json::from_str(content).ok())?
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn any_flipped_bit_of_a_json_object_is_detected() {
+        let bytes = encode_json(&[1, 2]);
+        assert_eq!(decode_json(&bytes), Some([1, 2]));
+        assert_eq!(serde_json::from_slice::<serde_json::Value>(&bytes).unwrap()["content"][1], 2);
+        for bit in 0..bytes.len() * 8 {
+            let mut damaged = bytes.to_vec();
+            damaged[bit / 8] ^= 1 << (bit % 8);
+            assert_eq!(decode_json::<[u8; 2]>(&damaged), None);
+        }
     }
 }

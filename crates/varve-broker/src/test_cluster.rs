@@ -123,7 +123,14 @@ pub(crate) fn produce(value: &[u8], acks: Acks) -> Produce {
     let mut builder = BatchBuilder::with_limits(Compression::Zstd, limits);
     builder.push(Timestamp::new(0), None, Some(value), &[]).unwrap();
     let batch = builder.build().unwrap();
-    Produce { batch, expected_offset: None, acks, accept_unknown_producer: false, trace: None }
+    Produce {
+        batch,
+        expected_offset: None,
+        acks,
+        accept_unknown_producer: false,
+        transaction: None,
+        trace: None,
+    }
 }
 
 /// The command that adds a node to the metadata.
@@ -233,6 +240,7 @@ impl TestCluster {
         let broker = self.any();
         ReplicaStore {
             group_shards: broker.groups.opener(),
+            transaction_shards: broker.transactions.opener(),
             env: broker.env.clone(),
             storage: self.storages[&broker.view.this()].clone(),
             peers: broker.peers.clone(),
@@ -365,6 +373,7 @@ async fn config(
         stores: Arc::new(stores.clone()),
         store_timing: StoreTiming::default(),
         group_retention: Duration::from_secs(3600),
+        transaction_timeout_max: Duration::from_secs(3600),
         produce_bytes_in_flight_max: 1 << 20,
     }
 }

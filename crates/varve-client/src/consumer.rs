@@ -15,7 +15,9 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 pub use self::batch::{ConsumedBatch, ConsumedRecord};
-pub use self::builder::{ConsumerBuilder, HEARTBEAT_INTERVAL, PREFETCH_RESPONSES, ReadConsistency, ReadFrom};
+pub use self::builder::{
+    ConsumerBuilder, HEARTBEAT_INTERVAL, Isolation, PREFETCH_RESPONSES, ReadConsistency, ReadFrom,
+};
 
 pub(crate) use self::builder::RETRY_TIMEOUT;
 pub(crate) use self::reader::{Fetched, PartitionReader, Position};
@@ -26,7 +28,7 @@ use crate::{Client, ClientError};
 /// Consumes the records of a topic. Created by [`Client::consumer`].
 ///
 /// The records of a partition are delivered in order, each once. Their offsets increase, but not always by one:
-/// compaction leaves gaps. There is no order between partitions. The consumer reads ahead within the limits of
+/// compaction and transactions leave gaps. There is no order between partitions. The consumer reads ahead within the limits of
 /// [`ConsumerBuilder::prefetch_responses`], and then applies back-pressure to the servers. A broken stream is reopened
 /// at the next offset, if necessary on another server.
 ///

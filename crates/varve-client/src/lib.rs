@@ -15,6 +15,8 @@
 //! - **Producers** are idempotent: a retried batch is appended once and in order, even after a leader change.
 //!   **Consumers** continue at the next offset on another server if theirs fails, drains, lags or has damaged
 //!   data.
+//! - **Transactions** ([`Client::transactional_producer`]) commit records in several partitions, and the offsets of a
+//!   consumer group, together or not at all.
 //!
 //! Where to start: [`Client::connect`], then [`Client::producer`], [`Client::consumer`], [`Client::group`],
 //! [`Client::get`] and [`Client::admin`]. The module [`unstable`] is for Varve's own programs, and can change in any
@@ -61,12 +63,13 @@ mod requests;
 mod resolver;
 mod retry;
 mod tls_detection;
+mod transaction;
 
 pub use address::{AddressError, ClusterAddress, DEFAULT_PORT};
 pub use client::Client;
 pub use consumer::{
-    ConsumedBatch, ConsumedRecord, Consumer, ConsumerBuilder, HEARTBEAT_INTERVAL, PREFETCH_RESPONSES,
-    ReadConsistency, ReadFrom,
+    ConsumedBatch, ConsumedRecord, Consumer, ConsumerBuilder, HEARTBEAT_INTERVAL, Isolation,
+    PREFETCH_RESPONSES, ReadConsistency, ReadFrom,
 };
 pub use error::{ClientError, TlsProblem};
 pub use get::Get;
@@ -84,6 +87,10 @@ pub use producer::{
 };
 pub use read_ahead::READ_AHEAD_BYTES_MAX;
 pub use resolver::{Lookup, SystemLookup};
+pub use transaction::{
+    TRANSACTION_ATTEMPTS_MAX, TRANSACTION_TIMEOUT, Transaction, TransactionError, TransactionalProducer,
+    TransactionalProducerBuilder,
+};
 pub use varve_tls::{ClientTls, ClientTlsSettings, TlsError, TlsFiles, rustls};
 pub use varve_types as types;
 pub use varve_types::partition_of_key;

@@ -24,10 +24,12 @@ pub use self::builder::{
 pub use self::delivery::{Delivered, Delivery};
 pub use self::record::ProducerRecord;
 
-use self::builder::ProducerOptions;
+pub(crate) use self::builder::ProducerOptions;
+pub(crate) use self::worker::ProducerIdentity;
+
 use self::queue::{LingeringQueues, Queue, SpareBuilders};
 use self::stream::RequestTemplate;
-use self::worker::{ProducerIdentity, Worker};
+use self::worker::Worker;
 use crate::client::partition_not_found;
 use crate::metadata::TopicMetadata;
 use crate::partitioner::Partitioner;
@@ -97,10 +99,19 @@ impl Producer {
             true => Some(client.init_producer_until(&options.name, client.deadline()).await?.try_into()?),
             false => None,
         };
+        Ok(Self::new(client, topic, options, identity))
+    }
+
+    pub(crate) fn new(
+        client: Client,
+        topic: TopicName,
+        options: ProducerOptions,
+        identity: Option<ProducerIdentity>,
+    ) -> Self {
         let start = (client.env().entropy.next_u64() >> 32) as u32;
         let partitioner = Partitioner::new(start, options.batch_bytes, options.linger);
         let in_flight = Arc::new(Semaphore::new(options.in_flight_bytes));
-        Ok(Self {
+        Self {
             client,
             topic,
             options,
@@ -111,7 +122,7 @@ impl Producer {
             partitions: Mutex::default(),
             lingering: LingeringQueues::default(),
             is_refreshing: Arc::default(),
-        })
+        }
     }
 
     /// Adds a record to the batch of its partition. Waits while the producer holds too many unacknowledged
@@ -209,6 +220,11 @@ impl Producer {
         flushed
     }
 
+    /// Stops the workers at once. Unacknowledged records may or may not be appended.
+    pub(crate) fn cancel(self) {
+        self.partitions().values().for_each(|partition| partition.worker.abort());
+    }
+
     /// Bytes of records that are not acknowledged yet.
     #[must_use]
     pub fn in_flight_bytes(&self) -> usize {
@@ -279,6 +295,7 @@ impl Producer {
             partition,
             acks: self.options.acks,
             idempotent: self.options.idempotent,
+            transactional_id: self.options.is_transactional.then(|| self.options.name.clone()),
         };
         let worker = Worker::new(
             self.client.clone(),

@@ -18,7 +18,9 @@ use crate::call_channel::CallChannel;
 use crate::client::{Target, call_any_server};
 use crate::resolver::Resolver;
 use crate::retry::Attempts;
-use crate::{Client, ClientBuilder, ClientError, ClusterAddress, ProducerRecord, ReadConsistency, ReadFrom};
+use crate::{
+    Client, ClientBuilder, ClientError, ClusterAddress, Isolation, ProducerRecord, ReadConsistency, ReadFrom,
+};
 
 /// Longest time that a server needs before the controller continues with it alone.
 const RECOVERY_TIME_MAX: Duration = Duration::from_secs(60);
@@ -62,7 +64,8 @@ impl Client {
         Ok(Offset::new(self.unstable().produce(request).await?.next_offset()))
     }
 
-    /// Returns the offsets that a partition contains: from its log start offset to its high watermark.
+    /// Returns the offsets that a partition contains: from its log start offset to its high watermark. While a
+    /// transaction is open, consumers end earlier: [`Client::find_offset`] returns where.
     ///
     /// # Errors
     /// `TOPIC_NOT_FOUND`, `PARTITION_NOT_FOUND`, or as for any call.
@@ -76,8 +79,8 @@ impl Client {
         Ok(Offset::new(tail.log_start_offset)..Offset::new(tail.high_watermark))
     }
 
-    /// Returns the offset at which a read from this position starts. An offset outside of the log is moved to the
-    /// nearest valid one.
+    /// Returns the offset at which a read of committed transactions from this position starts. An offset outside of the
+    /// log is moved to the nearest valid one.
     ///
     /// # Errors
     /// `TOPIC_NOT_FOUND`, `PARTITION_NOT_FOUND`, or as for any call.
@@ -86,6 +89,17 @@ impl Client {
         topic: &str,
         partition: u32,
         from: ReadFrom,
+    ) -> Result<Offset, ClientError> {
+        self.find_offset_with(topic, partition, from, Isolation::default()).await
+    }
+
+    /// Like [`Client::find_offset`], for a read with any isolation.
+    pub(crate) async fn find_offset_with(
+        &self,
+        topic: &str,
+        partition: u32,
+        from: ReadFrom,
+        isolation: Isolation,
     ) -> Result<Offset, ClientError> {
         let start = match from {
             ReadFrom::Start => None,
@@ -101,6 +115,7 @@ impl Client {
             // Only the position is needed.
             bounds: Some(v1::ReadBounds { max_records: Some(0), ..v1::ReadBounds::default() }),
             consistency: v1::ReadConsistency::Linearizable as i32,
+            isolation: isolation.to_proto() as i32,
             ..v1::ConsumeRequest::default()
         };
         Ok(Offset::new(self.unstable().consume(request).await?.next_offset))

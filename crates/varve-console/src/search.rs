@@ -147,8 +147,9 @@ impl Search {
             let read = client.unstable().consume(request).await?;
             if read.next_offset < part.next {
                 // Large or many records: the answer has only the first ones of the window.
-                // With a key, their number says nothing about the offsets that they span.
-                let returned = if self.key.is_some() { window } else { read.records.len() as u64 };
+                // With a key, or among aborted records, their number says nothing about the offsets that they span.
+                let is_sparse = self.key.is_some() || read.records.is_empty();
+                let returned = if is_sparse { window } else { read.records.len() as u64 };
                 window = (window / 2).min(returned).max(1);
                 continue;
             }
@@ -181,7 +182,7 @@ impl Search {
                 _ => read.records.first().map_or(read.next_offset, |record| record.offset),
             };
             part.searched += self.searched(&read, first);
-            (part.next, part.is_end) = (read.next_offset, read.next_offset >= read.high_watermark);
+            (part.next, part.is_end) = (read.next_offset, read.next_offset >= read.last_stable_offset);
             part.add(self, read.records.into_iter());
             from = Start::Offset(part.next);
         }
@@ -231,7 +232,7 @@ impl PartitionRecords {
     }
 }
 
-/// Reads the record at an offset, or the next one if compaction has removed it; `None` if the offset is outside of the
+/// Reads the record at an offset, or the next one if the offset is in a gap; `None` if the offset is outside of the
 /// log.
 pub(crate) async fn read_record(
     client: &Client,

@@ -33,9 +33,10 @@ pub enum Command {
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         alive: Vec<NodeId>,
     },
-    /// Creates the topic that holds the state of consumer groups ([`Topic::GROUPS`](crate::Topic::GROUPS)), unless it
-    /// exists.
-    CreateGroupsTopic {
+    /// Creates the topic that holds the state of consumer groups or of transactions, unless it exists.
+    CreateInternalTopic {
+        /// One of [`TopicKind::INTERNAL`](crate::TopicKind::INTERNAL).
+        kind: crate::TopicKind,
         /// As for [`Command::CreateTopic`].
         created_ms: Timestamp,
         /// As for [`Command::CreateTopic`].
@@ -347,7 +348,7 @@ impl Command {
     pub fn feature_level(&self) -> FeatureLevel {
         match self {
             Self::CreateTopic { .. }
-            | Self::CreateGroupsTopic { .. }
+            | Self::CreateInternalTopic { .. }
             | Self::BeginTopic { .. }
             | Self::CompleteTopic { .. }
             | Self::AbortTopic { .. }
@@ -396,7 +397,7 @@ mod tests {
             br#"{"command":"begin_topic","topic":"b","origin":{"backup":{"store":"s3://b","backup":"x","topic":"a"}},"partitions":3,"replication_factor":1,"created_ms":5,"settings":{}}"#,
             br#"{"command":"complete_topic","partition":4}"#,
             br#"{"command":"abort_topic","partition":4}"#,
-            br#"{"command":"create_groups_topic","created_ms":5,"alive":[1]}"#,
+            br#"{"command":"create_internal_topic","kind":"groups","created_ms":5,"alive":[1]}"#,
             br#"{"command":"alter_topic","topic":"events","partitions":4,"settings":{"retention_ms":null}}"#,
             br#"{"command":"alter_topic","topic":"users","settings":{"cleanup_policy":"compact","min_compaction_lag_ms":1,"max_compaction_lag_ms":2,"min_cleanable_dirty_ratio":300000,"delete_retention_ms":3,"segment_ms":null}}"#,
             br#"{"command":"alter_topic","topic":"events","replication_factor":3,"settings":{}}"#,

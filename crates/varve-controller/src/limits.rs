@@ -3,12 +3,13 @@
 /// Limit of partitions in a cluster. It also limits the topics, since each has at least one partition.
 pub const PARTITIONS_MAX: usize = 10_000;
 
-/// Number of shards of the consumer groups. The name of a group determines its shard, so this number cannot change.
+/// Number of shards of the consumer groups, and of the transactions. A name determines its shard, so this number cannot
+/// change.
 pub const GROUP_SHARDS: u32 = 8;
 
-/// Number of replicas of each shard. It has fewer while the cluster has fewer nodes. Consumer groups and the controller
+/// Number of replicas of each shard. It has fewer while the cluster has fewer nodes. Shards and the controller
 /// tolerate the same number of failures.
-pub(crate) const GROUP_SHARD_REPLICAS: u32 = CONTROLLER_VOTERS_MAX;
+pub(crate) const SHARD_REPLICAS: u32 = CONTROLLER_VOTERS_MAX;
 
 /// Limit of named producers in a cluster.
 pub(crate) const NAMED_PRODUCERS_MAX: usize = 100_000;

@@ -315,7 +315,9 @@ impl Metadata {
             }
             Command::CompleteTopic { partition } => self.complete_topic(*partition),
             Command::AbortTopic { partition } => self.abort_topic(*partition),
-            Command::CreateGroupsTopic { created_ms, alive } => self.create_groups_topic(*created_ms, alive),
+            Command::CreateInternalTopic { kind, created_ms, alive } => {
+                self.create_internal_topic(*kind, *created_ms, alive)
+            }
             Command::AlterTopic { topic, partitions, replication_factor, settings, alive } => {
                 self.alter_topic(topic, *partitions, *replication_factor, settings, alive)
             }
@@ -571,17 +573,22 @@ mod tests {
     }
 
     #[test]
-    fn the_groups_topic_is_created_once_and_belongs_to_the_cluster() {
+    fn internal_topics_are_created_once_and_belong_to_the_cluster() {
         let mut metadata = with_one_node();
-        assert!(metadata.apply(&create(Topic::GROUPS, 1)).is_err());
-        let create_groups = Command::CreateGroupsTopic { created_ms: Timestamp::new(7), alive: Vec::new() };
-        metadata.apply(&create_groups).unwrap();
-        let before = metadata.clone();
-        metadata.apply(&create_groups).unwrap();
-        assert!(metadata.apply(&alter(Topic::GROUPS, 9)).is_err());
-        assert!(metadata.apply(&alter_both(Topic::GROUPS, None, Some(1))).is_err());
-        assert!(metadata.apply(&Command::DeleteTopic { topic: Topic::GROUPS.to_owned() }).is_err());
-        assert_eq!(metadata, before);
-        assert_eq!(partitions(&metadata, Topic::GROUPS).len(), crate::GROUP_SHARDS as usize);
+        let create_internal =
+            |kind| Command::CreateInternalTopic { kind, created_ms: Timestamp::new(7), alive: Vec::new() };
+        assert!(metadata.apply(&create_internal(TopicKind::Records)).is_err());
+        for kind in TopicKind::INTERNAL {
+            let name = kind.internal_name();
+            assert!(metadata.apply(&create(name, 1)).is_err());
+            metadata.apply(&create_internal(kind)).unwrap();
+            let before = metadata.clone();
+            metadata.apply(&create_internal(kind)).unwrap();
+            assert!(metadata.apply(&alter(name, 9)).is_err());
+            assert!(metadata.apply(&alter_both(name, None, Some(1))).is_err());
+            assert!(metadata.apply(&Command::DeleteTopic { topic: name.to_owned() }).is_err());
+            assert_eq!(metadata, before);
+            assert_eq!(partitions(&metadata, name).len(), crate::GROUP_SHARDS as usize);
+        }
     }
 }

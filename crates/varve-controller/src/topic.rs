@@ -14,9 +14,24 @@ pub enum TopicKind {
     Records,
     /// The state of consumer groups. Each partition is a shard.
     Groups,
+    /// The state of transactional ids. Each partition is a shard.
+    Transactions,
 }
 
 impl TopicKind {
+    /// The kinds of the topics that belong to the cluster itself.
+    pub const INTERNAL: [Self; 2] = [Self::Groups, Self::Transactions];
+
+    /// The name of the only topic of an internal kind. Empty for [`TopicKind::Records`].
+    #[must_use]
+    pub const fn internal_name(self) -> &'static str {
+        match self {
+            Self::Records => "",
+            Self::Groups => Topic::GROUPS,
+            Self::Transactions => Topic::TRANSACTIONS,
+        }
+    }
+
     fn is_records(&self) -> bool {
         *self == Self::Records
     }
@@ -92,6 +107,9 @@ pub struct Topic {
 impl Topic {
     /// The name of the topic that holds the state of consumer groups.
     pub const GROUPS: &str = "__groups";
+
+    /// The name of the topic that holds the state of transactional ids.
+    pub const TRANSACTIONS: &str = "__transactions";
 
     /// Whether the topic belongs to the cluster itself: clients can neither read nor change it.
     #[must_use]

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use varve_types::{Offset, PartitionId, Timestamp};
+use varve_types::{Marker, Offset, PartitionId, Timestamp};
 
-use crate::{Assignor, ConsumerGroupError, GenerationChange};
+use crate::{Assignor, ConsumerGroupError, GenerationChange, Transaction};
 
 /// A change of a shard's groups, as an entry of the shard's log.
 ///
@@ -52,14 +52,14 @@ pub enum Command {
         /// The current time.
         now: Timestamp,
     },
-    /// Deletes offsets. Rejected if a member reads one of the topics, or still owns one of the partitions.
+    /// Deletes offsets, pending ones too. Rejected if a member reads one of the topics, or still owns one of the partitions.
     DeleteOffsets {
         /// The group.
         group: Arc<str>,
         /// Their partitions, by topic.
         topics: BTreeMap<Arc<str>, Vec<PartitionId>>,
     },
-    /// Deletes a group without members, with its offsets.
+    /// Deletes a group without members and pending offsets, with its offsets.
     DeleteGroup {
         /// The group.
         group: Arc<str>,
@@ -69,7 +69,7 @@ pub enum Command {
         /// The partitions.
         partitions: Vec<PartitionId>,
     },
-    /// Deletes the groups that have had neither members nor commits since a time.
+    /// Deletes the groups that have had neither members nor commits since a time, and have no pending offsets.
     Expire {
         /// The time.
         before: Timestamp,
@@ -93,6 +93,35 @@ pub enum Command {
         offsets: Vec<NewOffset>,
         /// The current time.
         now: Timestamp,
+    },
+    /// Stores offsets as pending until a transaction ends: all of them, or none. Rejected if it has ended already.
+    CommitInTransaction {
+        /// The group. It is created if it does not exist.
+        group: Arc<str>,
+        /// The transaction, which contains this shard.
+        transaction: Transaction,
+        /// The member that has processed the records. `None` is allowed while the group has members too, because
+        /// producers from before KIP-447 name none.
+        member: Option<CommittingMember>,
+        /// The offsets.
+        offsets: Vec<NewOffset>,
+        /// The subject of the client, see [`Group::subject`](crate::Group::subject).
+        subject: Option<Arc<str>>,
+        /// The current time.
+        now: Timestamp,
+    },
+    /// Stores or drops the pending offsets of a transaction in all groups. It is never rejected, and has no effect if the
+    /// transaction has ended already.
+    EndTransaction {
+        /// The transaction and its outcome.
+        marker: Marker,
+        /// The current time.
+        now: Timestamp,
+    },
+    /// Forgets the transactions that have ended before a time. Their late commits are no longer rejected.
+    ForgetTransactions {
+        /// The time.
+        before: Timestamp,
     },
 }
 

@@ -1,7 +1,7 @@
 //! Errors of commands.
 
 use thiserror::Error;
-use varve_types::PartitionId;
+use varve_types::{PartitionId, ProducerEpoch, ProducerId};
 
 /// Why a command was rejected. A rejected command changes nothing.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
@@ -57,6 +57,25 @@ pub enum ConsumerGroupError {
     /// The member has sent a newer commit, which arrived first.
     #[error("a newer commit of the member arrived first")]
     Superseded,
+    /// The producer has a higher epoch.
+    #[error(
+        "the epoch {epoch} of producer {producer} is fenced: its transaction has ended, or a newer instance runs"
+    )]
+    ProducerFenced {
+        /// The producer.
+        producer: ProducerId,
+        /// The epoch in the request.
+        epoch: ProducerEpoch,
+    },
+    /// The commit arrived after the marker of its transaction.
+    #[error("the transaction of producer {producer} has already ended: commit the offsets in a new one")]
+    TransactionEnded {
+        /// The producer.
+        producer: ProducerId,
+    },
+    /// The group has pending offsets, and the request needs one without.
+    #[error("an open transaction has committed offsets of the group: wait until it ends, or abort it")]
+    InTransaction,
     /// A limit was reached.
     #[error("{what} reached the limit of {max}")]
     LimitReached {

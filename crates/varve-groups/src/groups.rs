@@ -1,17 +1,20 @@
 //! The state of a shard: its groups.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use thiserror::Error;
-use varve_types::{PartitionId, SharedMap, Timestamp};
+use varve_types::{Marker, PartitionId, ProducerId, SharedMap, Timestamp, TransactionOutcome};
 
+use crate::group::PENDING_OFFSET_BYTES;
 use crate::limits::{
     ASSIGNED_SHARD_BYTES_MAX, GROUP_NAME_BYTES_MAX, SHARD_BYTES_MAX, SUBJECT_SHARE_BYTES_MAX,
 };
+use crate::transactions::Transactions;
 use crate::usage::Usage;
 use crate::{
-    Command, ConsumerGroupError, GenerationChange, Group, Heartbeat, Members, Response, Subscription,
+    Command, ConsumerGroupError, GenerationChange, Group, Heartbeat, Members, NewOffset, Response,
+    Subscription, Transaction,
 };
 
 /// The groups of one shard. Clones share their data, and a change copies only the changed group.
@@ -20,13 +23,20 @@ pub struct Groups {
     by_name: SharedMap<Arc<str>, Arc<Group>>,
     /// The approximate size of a snapshot, in bytes.
     usage: Usage,
+    transactions: Arc<Transactions>,
+    /// The groups with pending offsets, so that a marker does not search all groups.
+    with_pending: Arc<BTreeSet<Arc<str>>>,
 }
 
 /// The format version of snapshots.
-const SNAPSHOT_VERSION: u32 = 4;
+const SNAPSHOT_VERSION: u32 = 5;
 
 /// How far assignments may exceed the limits of a shard and of a subject's share, in bytes.
 const ASSIGNMENT_MARGIN: usize = ASSIGNED_SHARD_BYTES_MAX - SHARD_BYTES_MAX;
+
+/// How far pending offsets may exceed these limits if they only replace committed ones, in bytes. Running applications
+/// then continue in a full shard, as they do without transactions.
+const PENDING_MARGIN: usize = ASSIGNMENT_MARGIN / 2;
 
 /// Data that this version cannot decode as a command or snapshot.
 #[derive(Debug, Error)]
@@ -104,10 +114,22 @@ impl Groups {
         self.names(|group| is_expired(group, before))
     }
 
-    /// The partitions with offsets for which `is_deleted` returns true.
+    /// Whether [`Command::ForgetTransactions`] would change the state.
+    #[must_use]
+    pub fn has_transactions_ended_before(&self, before: Timestamp) -> bool {
+        self.transactions.ended_before(before).next().is_some()
+    }
+
+    /// The transactions that have committed offsets and wait for their markers, with the times of their first commits.
+    #[must_use]
+    pub fn open_transactions(&self) -> Vec<(Transaction, Timestamp)> {
+        self.transactions.open()
+    }
+
+    /// The partitions with committed or pending offsets for which `is_deleted` returns true.
     #[must_use]
     pub fn deleted_partitions(&self, is_deleted: impl Fn(PartitionId) -> bool) -> Vec<PartitionId> {
-        let partitions = self.iter().flat_map(|(_, group)| group.offsets().keys().copied());
+        let partitions = self.iter().flat_map(|(_, group)| group.partitions());
         let mut deleted: Vec<PartitionId> = partitions.filter(|partition| is_deleted(*partition)).collect();
         deleted.sort_unstable();
         deleted.dedup();
@@ -186,8 +208,10 @@ impl Groups {
                 // As for a group without members.
                 empty.check_commit(None, &missing)?;
                 self.check_limits(name, group.subject())?;
-                let refused = self.change(name, |group| Ok(group.commit(None, &missing, *now)))?;
-                Ok(Response { refused, ..Response::default() })
+                self.change(name, |group| {
+                    group.restore(&missing, *now);
+                    Ok(Response::default())
+                })
             }
             Command::DeleteOffsets { group: name, topics } => {
                 let group = self.existing(name)?;
@@ -198,25 +222,28 @@ impl Groups {
                     return Err(ConsumerGroupError::NotEmpty { members: group.member_count() });
                 }
                 self.change(name, |group| {
-                    topics.values().for_each(|partitions| group.delete_offsets(partitions));
+                    group.delete_offsets(&topics.values().flatten().copied().collect());
                     Ok(Response::default())
                 })
             }
             Command::DeleteGroup { group: name } => {
-                let members = self.existing(name)?.member_count();
+                let group = self.existing(name)?;
+                let members = group.member_count();
                 if members > 0 {
                     return Err(ConsumerGroupError::NotEmpty { members });
+                }
+                if group.has_pending() {
+                    return Err(ConsumerGroupError::InTransaction);
                 }
                 self.remove(name);
                 Ok(Response::default())
             }
             Command::ForgetPartitions { partitions } => {
-                let has_offsets = |group: &Group| {
-                    partitions.iter().any(|partition| group.offsets().contains_key(partition))
-                };
+                let partitions: BTreeSet<PartitionId> = partitions.iter().copied().collect();
+                let has_offsets = |group: &Group| group.partitions().any(|id| partitions.contains(&id));
                 for name in self.names(has_offsets) {
                     self.change(&name, |group| {
-                        group.delete_offsets(partitions);
+                        group.delete_offsets(&partitions);
                         Ok(())
                     })?;
                 }
@@ -248,7 +275,85 @@ impl Groups {
                     Ok(Response::default())
                 })
             }
+            Command::CommitInTransaction { group: name, transaction, member, offsets, subject, now } => {
+                self.transactions.check_commit(transaction)?;
+                let empty = Group::default();
+                let group = self.get(name).unwrap_or(&empty);
+                group.check_pending(member.as_ref(), offsets)?;
+                let grows = self.get(name).is_none() || offsets.iter().any(|offset| group.grows_with(offset));
+                let subject = subject.as_ref().filter(|_| grows);
+                if grows {
+                    self.check_limits(name, subject)?;
+                } else {
+                    let bytes = |offset: &NewOffset| PENDING_OFFSET_BYTES + offset.metadata.len();
+                    self.check_size(name, group.subject(), offsets.iter().map(bytes).sum(), PENDING_MARGIN)?;
+                }
+                self.begin_transaction(*transaction, *now)?;
+                self.change(name, |group| {
+                    group.charge_to(subject);
+                    group.add_pending(transaction.producer, member.as_ref(), offsets, *now);
+                    Ok(Response::default())
+                })
+            }
+            Command::EndTransaction { marker, now } => {
+                self.end_transaction(marker, *now)?;
+                Ok(Response::default())
+            }
+            Command::ForgetTransactions { before } => {
+                Arc::make_mut(&mut self.transactions).forget(*before);
+                Ok(Response::default())
+            }
         }
+    }
+
+    /// Opens a transaction, unless it is open.
+    ///
+    /// A coordinator begins a transaction only after all markers of the one before. If an earlier one is open here, a
+    /// late commit has opened it again after its end was forgotten. It is aborted.
+    fn begin_transaction(
+        &mut self,
+        transaction: Transaction,
+        now: Timestamp,
+    ) -> Result<(), ConsumerGroupError> {
+        match self.transactions.open_number(transaction.producer) {
+            Some(open) if open == transaction.number => return Ok(()),
+            Some(_) => self.end_pending(transaction.producer, TransactionOutcome::Abort, now)?,
+            None => {}
+        }
+        Arc::make_mut(&mut self.transactions).begin(transaction, now);
+        Ok(())
+    }
+
+    /// Applies a marker. Like [`Groups::begin_transaction`], it aborts an earlier transaction that is open.
+    fn end_transaction(&mut self, marker: &Marker, now: Timestamp) -> Result<(), ConsumerGroupError> {
+        if self.transactions.has_ended(marker.producer, marker.number) {
+            return Ok(());
+        }
+        if let Some(open) = self.transactions.open_number(marker.producer) {
+            let outcome = if open == marker.number { marker.outcome } else { TransactionOutcome::Abort };
+            self.end_pending(marker.producer, outcome, now)?;
+        }
+        Arc::make_mut(&mut self.transactions).end(marker, now);
+        Ok(())
+    }
+
+    /// Stores or drops the pending offsets of a producer in all groups.
+    fn end_pending(
+        &mut self,
+        producer: ProducerId,
+        outcome: TransactionOutcome,
+        now: Timestamp,
+    ) -> Result<(), ConsumerGroupError> {
+        let is_affected =
+            |name: &&Arc<str>| self.get(name).is_some_and(|group| group.has_pending_of(producer));
+        let affected: Vec<Arc<str>> = self.with_pending.iter().filter(is_affected).cloned().collect();
+        for name in affected {
+            self.change(&name, |group| {
+                group.end_pending(producer, outcome, now);
+                Ok(())
+            })?;
+        }
+        Ok(())
     }
 
     /// Encodes the state.
@@ -256,7 +361,8 @@ impl Groups {
     pub fn encode(&self) -> Vec<u8> {
         let groups: BTreeMap<&str, &Group> =
             self.iter().map(|(name, group)| (name.as_ref(), group)).collect();
-        postcard::to_allocvec(&(SNAPSHOT_VERSION, groups)).expect("the format supports all types in groups")
+        let snapshot = (SNAPSHOT_VERSION, groups, &self.transactions);
+        postcard::to_allocvec(&snapshot).expect("the format supports all types in groups")
     }
 
     /// Decodes a state.
@@ -269,11 +375,14 @@ impl Groups {
             return Err(DecodeError::Version(version));
         }
         // Postcard encodes a map like a list of pairs.
-        let stored: Vec<(Arc<str>, Group)> = postcard::from_bytes(bytes)?;
-        let mut groups = Self::default();
+        let (stored, transactions): (Vec<(Arc<str>, Group)>, _) = postcard::from_bytes(bytes)?;
+        let mut groups = Self { transactions, ..Self::default() };
         for (name, mut group) in stored {
             group.update_sizes();
             groups.usage.add(group.subject(), size_bytes(&name, &group));
+            if group.has_pending() {
+                Arc::make_mut(&mut groups.with_pending).insert(Arc::clone(&name));
+            }
             groups.by_name.insert(name, Arc::new(group));
         }
         Ok(groups)
@@ -352,6 +461,11 @@ impl Groups {
         self.usage.remove(group.subject(), size_bytes(name, group));
         let result = change(Arc::make_mut(group));
         self.usage.add(group.subject(), size_bytes(name, group));
+        match (self.with_pending.contains(name), group.has_pending()) {
+            (false, true) => _ = Arc::make_mut(&mut self.with_pending).insert(Arc::clone(name)),
+            (true, false) => _ = Arc::make_mut(&mut self.with_pending).remove(name),
+            _ => {}
+        }
         if is_new && result.is_err() {
             self.remove(name);
         }

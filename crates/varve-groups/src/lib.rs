@@ -28,6 +28,12 @@
 //! [`ClassicGroups`], which the coordinator keeps in memory, contains the state of a rebalance in progress. A group has
 //! members of one protocol at a time.
 //!
+//! # Transactions
+//!
+//! The offsets that a [`Transaction`] commits are *pending* until its marker arrives ([`Command::EndTransaction`]), which
+//! stores or drops them. Of several commits for a partition, the one that is later in the log wins, whatever the order
+//! of their markers.
+//!
 //! This crate must not depend on I/O, time or the log that carries the commands. Start reading with [`Groups::apply`],
 //! or with [`ClassicGroups`] for the classic protocol.
 //!
@@ -42,6 +48,7 @@ mod group;
 mod groups;
 mod limits;
 mod members;
+mod transactions;
 mod usage;
 
 pub use assignor::{Assignor, Subscriber, TopicPartitions};
@@ -58,6 +65,7 @@ pub use groups::{DecodeError, Groups};
 pub use limits::{
     ASSIGNED_SHARD_BYTES_MAX, CLASSIC_SESSION_TIMEOUT_MS, GENERATION_BYTES_MAX, GROUP_NAME_BYTES_MAX,
     MEMBER_ID_BYTES_MAX, MEMBER_IDS_BYTES_MAX, MEMBERS_MAX, OFFSET_METADATA_BYTES_MAX, PATTERN_BYTES_MAX,
-    SHARD_BYTES_MAX, SUBSCRIBED_TOPICS_MAX,
+    SHARD_BYTES_MAX, SUBSCRIBED_TOPICS_MAX, TRANSACTIONS_MAX,
 };
 pub use members::{Member, Members};
+pub use transactions::Transaction;

@@ -37,6 +37,10 @@ pub const ASSIGNED_SHARD_BYTES_MAX: usize = 14 * 1024 * 1024;
 /// others. Assignments may exceed it as far as they may exceed that limit.
 pub(crate) const SUBJECT_SHARE_BYTES_MAX: usize = 4 * 1024 * 1024;
 
+/// Open transactions of a shard, and also the ended ones that it remembers. Each takes at most 28 bytes of a snapshot,
+/// which do not count for [`SHARD_BYTES_MAX`]: a full shard must still accept markers.
+pub const TRANSACTIONS_MAX: usize = 10_000;
+
 /// Size of a generation of Kafka's classic protocol, in bytes: the metadata and assignments of all members. The command
 /// that stores it, or a change of its members, must stay below the largest one that a replicated log accepts (1 MiB).
 /// Members may fill half of it when they join; the rest is for assignments.

@@ -117,6 +117,7 @@ fn produce() -> Produce {
         expected_offset: None,
         acks: Acks::Quorum,
         accept_unknown_producer: false,
+        transaction: None,
         trace: None,
     }
 }

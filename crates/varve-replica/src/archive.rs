@@ -7,7 +7,9 @@
 //! [`ReadError::NotCached`], and their caller loads what they lack (`remote_cache.rs`).
 
 use crate::remote_cache::{ReadAhead, StoredFile, unavailable};
-use crate::{ArchiveStatus, CacheMiss, CachePin, FileStores, LOAD_TIMEOUT, Partition, Progress, ReadError};
+use crate::{
+    ArchiveStatus, CacheMiss, CachePin, FileStores, Isolation, LOAD_TIMEOUT, Partition, Progress, ReadError,
+};
 use std::cmp::Reverse;
 use std::ops::Range;
 use std::sync::{Arc, PoisonError};
@@ -129,11 +131,17 @@ impl Partition {
     /// The first committed record with a create time of at least `time`; `None` if there is none. Producers set the
     /// create times, which can be in any order, while [`Start::Time`](crate::Start::Time) refers to append times.
     ///
+    /// `isolation` only sets where the search ends: it also finds aborted records and markers.
+    ///
     /// Blocks on the disk, and decompresses batches: the caller limits how many searches run at a time.
     ///
     /// # Errors
     /// If the records are damaged, cannot be read, or are [not cached](ReadError::NotCached).
-    pub fn offset_at_create_time(&self, time: Timestamp) -> Result<Option<TimestampedOffset>, ReadError> {
+    pub fn offset_at_create_time(
+        &self,
+        time: Timestamp,
+        isolation: Isolation,
+    ) -> Result<Option<TimestampedOffset>, ReadError> {
         self.search(|manifest, log_start| {
             for file in manifest.files_from(log_start).iter().filter(|file| file.max_create_time >= time) {
                 let search = |reader: &FileReader| reader.offset_at_create_time(time, log_start);
@@ -141,7 +149,7 @@ impl Partition {
                     return Ok(Some(found));
                 }
             }
-            let found = self.log().offset_at_create_time(time, self.progress().high_watermark);
+            let found = self.log().offset_at_create_time(time, self.progress().end(isolation));
             found.map_err(|error| self.tail_error(log_start, error))
         })
     }
@@ -151,9 +159,9 @@ impl Partition {
     ///
     /// # Errors
     /// As for [`Partition::offset_at_create_time`].
-    pub fn max_create_time(&self) -> Result<Option<TimestampedOffset>, ReadError> {
+    pub fn max_create_time(&self, isolation: Isolation) -> Result<Option<TimestampedOffset>, ReadError> {
         self.search(|manifest, log_start| {
-            let in_tail = self.log().max_create_time(self.progress().high_watermark);
+            let in_tail = self.log().max_create_time(self.progress().end(isolation));
             let mut best = in_tail.map_err(|error| self.tail_error(log_start, error))?;
             let rank = |found: &TimestampedOffset| (found.create_time, Reverse(found.offset));
             // The manifest has an upper bound for each file, because only a part of a file may count.

@@ -10,7 +10,7 @@ use varve_archive::{
     Cleanable, CompactionLimits, CompactionPolicy, FileEntry, FileReader, FormatError, ManifestChange, Pass,
     PassIo, Step,
 };
-use varve_storage::{self as storage, ArchiveError, NewFile, PartitionLog, StoredBatch};
+use varve_storage::{self as storage, ArchiveError, NewFile, PartitionLog, StoredBatch, Transactions};
 use varve_types::{Offset, Timestamp};
 
 /// The result of a complete pass.
@@ -124,7 +124,8 @@ async fn run_pass(
     mut pass: Pass,
 ) -> Result<(Pass, u64), ArchiveWorkError> {
     let progress = PassProgress(group);
-    let mut files = PassFiles { log: group.log().clone(), new_file: None };
+    let mut files =
+        PassFiles { log: group.log().clone(), transactions: group.applied_transactions().0, new_file: None };
     let mut bytes_processed = 0;
     while group.leading() == Some(turn.term) {
         progress.set(Some(pass.progress()));
@@ -172,6 +173,8 @@ impl Drop for PassProgress<'_> {
 /// The files of a replica, as a pass reads and writes them.
 struct PassFiles {
     log: PartitionLog,
+    /// All transactions in the range of the pass had ended in this state.
+    transactions: Transactions,
     new_file: Option<NewFile>,
 }
 
@@ -204,7 +207,11 @@ impl PassIo for PassFiles {
         loop {
             match self.log.read(from, until, max_bytes) {
                 Err(storage::ReadError::Trimmed { tail_start }) => from = tail_start,
-                read => return Ok(read?),
+                read => {
+                    let mut batches = read?;
+                    self.transactions.keep_committed(&mut batches);
+                    return Ok(batches);
+                }
             }
         }
     }

@@ -123,6 +123,27 @@ pub enum ProduceError {
         /// The producer.
         id: ProducerId,
     },
+    /// A transactional batch belongs to no transaction that is open in the partition, or may begin there.
+    #[error("the transaction of producer {id} has ended, or does not contain this partition: abort it")]
+    TransactionNotOpen {
+        /// The producer.
+        id: ProducerId,
+    },
+    /// A batch does not belong to the transaction that its producer has open in the partition.
+    #[error("producer {id} has another transaction open in this partition: end that first")]
+    TransactionOpen {
+        /// The producer.
+        id: ProducerId,
+    },
+    /// A batch that is not transactional would raise the epoch of a producer that uses transactions.
+    #[error("producer {id} has a transactional id: send the first batch of a new epoch in a transaction")]
+    EpochOutsideTransaction {
+        /// The producer.
+        id: ProducerId,
+    },
+    /// The partition cannot record another transaction now.
+    #[error("the partition has too many open or recently aborted transactions: try again later")]
+    TooManyTransactions,
     /// Another replica leads.
     #[error("this replica is not the leader")]
     NotLeader {

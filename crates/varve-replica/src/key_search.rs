@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use varve_archive::{FileEntry, Manifest};
-use varve_storage::{BoundedRead, StoredBatch};
+use varve_storage::{BoundedRead, StoredBatch, Transactions};
 use varve_types::{BatchError, Limits, Offset, Timestamp};
 
 use crate::{Partition, Progress, ReadError};
@@ -79,7 +79,7 @@ impl Partition {
         if range.start < log_start_offset {
             return Err(ReadError::Trimmed { offset: range.start, log_start_offset, high_watermark });
         }
-        let read = search.read(range.start..range.end.min(high_watermark), max_bytes);
+        let read = search.read(range.start..range.end.min(search.stable_end), max_bytes);
         if search.is_outdated() {
             return Ok(KeyRead { read: BoundedRead::EMPTY, next: range.start });
         }
@@ -92,20 +92,20 @@ impl Partition {
     /// Blocks like [`Partition::read_key`].
     ///
     /// # Errors
-    /// If `searched` ends beyond the high watermark, or the data is damaged, missing on this replica, or not cached.
+    /// If `searched` ends beyond the last stable offset, or the data is damaged, missing on this replica, or not cached.
     pub fn find_newest(&self, key: &[u8], searched: Option<Searched>) -> Result<Newest, ReadError> {
         let mut search = KeySearch::begin(self, key);
         let Progress { log_start_offset, high_watermark, .. } = search.progress;
         let version = search.manifest.version();
         let log_start = log_start_offset;
         let searched = searched.unwrap_or(Searched {
-            offsets: high_watermark..high_watermark,
+            offsets: search.stable_end..search.stable_end,
             time: None,
             version,
             log_start,
         });
         let offset = searched.offsets.end.max(searched.offsets.start);
-        if offset > high_watermark {
+        if offset > search.stable_end {
             return Err(ReadError::BeyondTail { offset, log_start_offset, high_watermark });
         }
         let mut reached = searched.clone();
@@ -128,15 +128,19 @@ struct KeySearch<'a> {
     key: &'a [u8],
     manifest: Arc<Manifest>,
     progress: Progress,
+    transactions: Transactions,
+    /// The last stable offset, at which the search ends.
+    stable_end: Offset,
     work_bytes: usize,
 }
 
 impl<'a> KeySearch<'a> {
     fn begin(partition: &'a Partition, key: &'a [u8]) -> Self {
-        // In this order, every record that has replaced one in the archive is below the high watermark.
+        // In this order, every record that has replaced one in the archive is below the last stable offset.
         let manifest = partition.manifest();
         let progress = partition.progress();
-        Self { partition, key, manifest, progress, work_bytes: 0 }
+        let (transactions, stable_end) = partition.group().applied_transactions();
+        Self { partition, key, manifest, progress, transactions, stable_end, work_bytes: 0 }
     }
 
     /// Whether a compaction or a trim has removed records or files during the call. Its result is then discarded.
@@ -180,9 +184,8 @@ impl<'a> KeySearch<'a> {
             return self.newest_in_archive(searched);
         }
         // Since the first call, a compaction or a trim may have removed the record after a newer one was appended.
-        // So the archive is only searched once the searched offsets reach the high watermark again.
-        let Progress { log_start_offset, high_watermark, .. } = self.progress;
-        let appended = searched.offsets.end.max(log_start_offset)..high_watermark;
+        // So the archive is only searched once the searched offsets reach the last stable offset again.
+        let appended = searched.offsets.end.max(self.progress.log_start_offset)..self.stable_end;
         let mut found = None;
         searched.offsets.end = self.scan(appended, WORK_BYTES, |stored, last_match| {
             found = found_in(stored, last_match).or(found.take());
@@ -190,7 +193,7 @@ impl<'a> KeySearch<'a> {
         })?;
         match found {
             Some(found) => Ok(found),
-            None if searched.offsets.end < high_watermark => Ok(Newest::Incomplete(searched.clone())),
+            None if searched.offsets.end < self.stable_end => Ok(Newest::Incomplete(searched.clone())),
             None => self.newest_in_archive(searched),
         }
     }
@@ -354,6 +357,10 @@ impl<'a> KeySearch<'a> {
     /// The offset of the last record of a batch that has the key, is not trimmed, and is before `until`. The index only
     /// knows a part of the hash of each key, so this compares the keys themselves.
     fn last_match(&mut self, stored: &StoredBatch, until: Offset) -> Result<Option<Offset>, ReadError> {
+        if self.transactions.is_hidden(&stored.batch) {
+            self.work_bytes += stored.batch.size_bytes();
+            return Ok(None);
+        }
         let records = stored.batch.records(&Limits::default()).map_err(|error| unreadable(stored, &error))?;
         self.work_bytes += records.size_bytes();
         let offsets = self.progress.log_start_offset..until;

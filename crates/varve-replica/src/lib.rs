@@ -29,6 +29,7 @@ mod remote_cache;
 mod settings;
 mod shared_read;
 mod status;
+mod transactions;
 mod transfer;
 
 pub use command_log::{CommandLog, StateMachine};
@@ -43,7 +44,7 @@ pub use raft::MemoryNetwork;
 pub use raft::{PeerError, PeerNetwork, PeerRequest, PeerResponse, Peers, WireNetwork};
 #[cfg(any(test, feature = "testing"))]
 pub use raw_commands::RawCommands;
-pub use read::{Consistency, Start};
+pub use read::{Consistency, Isolation, Start};
 pub use remote_cache::{CacheMiss, CachePin, FileStores, LOAD_TIMEOUT, REMOTE_CACHE_BYTES_DEFAULT};
 pub use settings::{
     ARCHIVE_RATE_DEFAULT, COMMAND_BYTES_MAX, COMMAND_STATE_BYTES_MAX, CommandLogSettings,
@@ -56,6 +57,7 @@ pub use varve_archive::{
     ArchivedLog, CompactionLimits, CompactionPolicy, FILE_BYTES_MAX, FILES_MAX, FileEntry, FileHasher,
     FileName, Manifest, Place, upload_of_key,
 };
+pub use varve_storage::{OpenTransaction, ProducerStatus};
 
 /// Entry points of the fuzz targets.
 #[cfg(any(test, feature = "testing"))]

@@ -4,11 +4,11 @@ use crate::raft::CommandSnapshot;
 use crate::{OpenReplicaError, StateMachine};
 use std::fmt::Display;
 use std::ops::ControlFlow;
-use varve_storage::{EndState, Entry, EntryKind, Finding, OpenError, ReadOnlyStorage};
+use varve_storage::{EndState, Entry, EntryKind, Finding, OpenError, ReadOnlyStorage, Transactions};
 use varve_types::{Index, Offset, PartitionId, Term};
 
 /// The offsets of a partition's replica on a stopped node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoredOffsets {
     /// The first record that was not trimmed.
     pub log_start_offset: Offset,
@@ -19,6 +19,8 @@ pub struct StoredOffsets {
     pub next_offset: Offset,
     /// The term of the last entry.
     pub last_term: Term,
+    /// The open and the aborted transactions after that entry.
+    pub transactions: Transactions,
 }
 
 impl StoredOffsets {
@@ -38,6 +40,7 @@ impl StoredOffsets {
             high_watermark,
             next_offset: end.next_offset,
             last_term: end.last.unwrap_or_default().term,
+            transactions: end.transactions,
         })
     }
 }

@@ -6,9 +6,9 @@ use crate::raft::{Peers, Proposer, RaftGroup};
 use crate::settings::{IN_FLIGHT_BATCH_BYTES_MIN, IN_FLIGHT_BYTES_MAX, PartitionSettings};
 use crate::status::CommitState;
 use crate::{
-    Consistency, FileStores, FollowerState, LaggingFollower, OpenReplicaError, PartitionStatus, Produce,
-    ProduceError, Produced, Progress, RaftGroupError, RaftMembers, RaftSettings, ReadError, RejectedProduce,
-    Start,
+    Consistency, FileStores, FollowerState, Isolation, LaggingFollower, OpenReplicaError, PartitionStatus,
+    Produce, ProduceError, Produced, Progress, RaftGroupError, RaftMembers, RaftSettings, ReadError,
+    RejectedProduce, Start,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -221,14 +221,6 @@ impl Partition {
             })?;
         }
         Ok(self.progress().high_watermark)
-    }
-
-    /// Returns once all records below `offset` are committed here. The caller sets a timeout.
-    ///
-    /// # Errors
-    /// If the partition shuts down first.
-    pub async fn wait_committed(&self, offset: Offset) -> Result<(), ReadError> {
-        self.follow().wait_for_high_watermark(offset).await.map(|_| ())
     }
 
     /// Resolves a start position to an offset. `clamp` moves a deleted or future offset to the nearest valid one. A
@@ -507,7 +499,19 @@ impl ProgressWatcher {
     /// # Errors
     /// If the partition shuts down or fails first.
     pub async fn wait_for_high_watermark(&mut self, offset: Offset) -> Result<Progress, ReadError> {
-        let is_past = |state: &CommitState| state.progress.high_watermark >= offset;
+        self.wait_for_end(offset, Isolation::ReadUncommitted).await
+    }
+
+    /// Returns once reads with this isolation end at `offset` or later. The caller sets a timeout.
+    ///
+    /// # Errors
+    /// If the partition shuts down or fails first.
+    pub async fn wait_for_end(
+        &mut self,
+        offset: Offset,
+        isolation: Isolation,
+    ) -> Result<Progress, ReadError> {
+        let is_past = |state: &CommitState| state.progress.end(isolation) >= offset;
         match self.0.wait_for(|state| state.stopped || is_past(state)).await {
             Ok(state) if is_past(&state) => Ok(state.progress),
             _ => Err(ReadError::ShuttingDown),

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{OwnedSemaphorePermit, oneshot, watch};
 use varve_env::telemetry::TraceContext;
 use varve_storage::{PartitionLog, ProducerCheck};
-use varve_types::{Batch, Offset, ProducerEpoch, ProducerId, Sequence, Timestamp};
+use varve_types::{Batch, Offset, ProducerEpoch, ProducerId, Sequence, Timestamp, TransactionNumber};
 
 /// When a produced batch is acknowledged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,6 +33,9 @@ pub struct Produce {
     /// Whether any sequence number is valid if the partition does not know the producer. Kafka's clients continue their
     /// numbers after a pause in which the partition has forgotten them.
     pub accept_unknown_producer: bool,
+    /// The transaction that, according to its coordinator, contains this partition. A transactional batch needs it unless
+    /// its transaction is [open](crate::Partition::is_transaction_open) here. Such a batch always waits for a majority.
+    pub transaction: Option<TransactionNumber>,
     /// The trace that the request belongs to, if it is recorded.
     pub trace: Option<TraceContext>,
 }

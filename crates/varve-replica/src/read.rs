@@ -13,6 +13,16 @@ pub enum Consistency {
     Linearizable,
 }
 
+/// Which records of transactions a read returns.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Isolation {
+    /// Only those of committed transactions. The read ends at the last stable offset.
+    #[default]
+    ReadCommitted,
+    /// Also those of open transactions, and those of aborted ones until they are archived.
+    ReadUncommitted,
+}
+
 /// Start position of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Start {

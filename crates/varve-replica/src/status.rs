@@ -1,5 +1,6 @@
 //! The state that a replica reports: its progress, its group's members, and followers that lag behind.
 
+use crate::Isolation;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use varve_storage::{Damage, LogId, PartitionLog};
@@ -18,6 +19,17 @@ pub struct Progress {
     pub leader: Option<NodeId>,
     /// The current term of this replica.
     pub term: Term,
+}
+
+impl Progress {
+    /// The offset at which reads with this isolation end.
+    #[must_use]
+    pub fn end(&self, isolation: Isolation) -> Offset {
+        match isolation {
+            Isolation::ReadCommitted => self.last_stable_offset,
+            Isolation::ReadUncommitted => self.high_watermark,
+        }
+    }
 }
 
 /// What a replica knows about its committed entries.

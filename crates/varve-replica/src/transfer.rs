@@ -16,7 +16,7 @@ use varve_archive::{
     ArchivedLog, FILE_BYTES_MAX, FILES_MAX, FileEntry, FileName, FileWriter, ManifestChange, Place,
 };
 use varve_env::store::{ObjectStore, StoreError, StoreErrorKind};
-use varve_storage::{self as storage, ArchiveError, BoundedRead};
+use varve_storage::{self as storage, ArchiveError, BoundedRead, StoredBatch, Transactions};
 use varve_types::{Offset, Term, Timestamp};
 
 /// Bytes that are read from the disk, or written to it, in one step.
@@ -60,6 +60,8 @@ pub struct Mark {
     pub log: ArchivedLog,
     /// The last stable offset.
     pub end: Offset,
+    /// The high watermark. It is beyond `end` while a transaction is open.
+    pub high_watermark: Offset,
     /// The estimated size of the tail up to `end`, in bytes.
     pub tail_bytes: u64,
 }
@@ -94,6 +96,8 @@ enum Move {
     ToStore(FileEntry),
     /// A new file of at most this size, from the start of these offsets.
     TailToStore(Range<Offset>, u64),
+    /// A new file from the start of these offsets, which leaves out their aborted transactions.
+    TailToDisks(Range<Offset>),
 }
 
 impl Partition {
@@ -116,6 +120,10 @@ impl Partition {
                 }
                 Move::ToDisks(file) => (load(file).await?, Place::Local),
                 Move::ToStore(file) => (load(file).await?, in_store),
+                Move::TailToDisks(offsets) => {
+                    self.check_file_count()?;
+                    (self.build_file(offsets, FILE_BYTES_MAX).await?, Place::Local)
+                }
                 Move::TailToStore(offsets, bytes_max) => {
                     self.check_file_count()?;
                     (self.build_file(offsets, bytes_max).await?, in_store)
@@ -152,7 +160,8 @@ impl Partition {
         let id = MarkId { term, version: self.manifest().version() };
         let log = self.applied_log();
         let end = self.progress().last_stable_offset.max(log.end());
-        Ok(Mark { id, tail_bytes: self.tail_bytes(log.end()..end), log, end })
+        let high_watermark = self.progress().high_watermark;
+        Ok(Mark { id, tail_bytes: self.tail_bytes(log.end()..end), log, end, high_watermark })
     }
 
     /// The id of the batch whose records end at `end`; `None` if there is no such batch.
@@ -241,6 +250,8 @@ impl Partition {
         if log.end() >= stable_end {
             return self.cut_at(log, until).await.map(Some);
         }
+        // No holder of a permit waits for `_builder`.
+        let _permit = group.peers().archive_budget().uploads.acquire().await;
         let turn = group.begin_manifest_changes().await?.ok_or(ArchiveWorkError::Interrupted)?;
         self.check_file_count()?;
         let file = self.build_file(log.end()..stable_end, FILE_BYTES_MAX).await?;
@@ -335,6 +346,11 @@ impl Partition {
         policy: PlacePolicy,
     ) -> Result<Option<Move>, ArchiveWorkError> {
         let (manifest, log_start) = self.group().applied_archive();
+        let (transactions, stable_end) = self.group().applied_transactions();
+        let tail = manifest.end().max(log_start)..stable_end;
+        if let Some(target) = transactions.archive_target().filter(|target| *target <= stable_end) {
+            return Ok(Some(Move::TailToDisks(tail.start..target)));
+        }
         let files = manifest.files_from(log_start);
         let to_disks = files.iter().filter(|file| file.end > from).find(|file| match file.place {
             Place::Local => false,
@@ -348,7 +364,6 @@ impl Partition {
             let now = self.group().peers().retention_time(Duration::from_millis(age_ms));
             Timestamp::new(now.get().saturating_sub_unsigned(age_ms))
         });
-        let tail = manifest.end().max(log_start)..self.progress().last_stable_offset;
         let kept = files.iter().filter(|file| !matches!(file.place, Place::Remote { .. }));
         let kept_bytes_of_files = kept.clone().fold(0, |sum, file| file.size_bytes.saturating_add(sum));
         let kept_bytes = kept_bytes_of_files.saturating_add(self.tail_bytes(tail.clone()));
@@ -413,22 +428,26 @@ impl Partition {
         bytes_max: u64,
     ) -> Result<LoadedFile, ArchiveWorkError> {
         let group = self.group();
-        let end = offsets.end.min(self.progress().last_stable_offset);
+        let (transactions, stable_end) = group.applied_transactions();
+        let end = offsets.end.min(stable_end);
         let expected_bytes = self.tail_bytes(offsets.start..end).min(bytes_max);
         let mut builder = FileBuilder {
             writer: FileWriter::new(group.id(), 0, offsets.start),
             bytes: Vec::with_capacity(expected_bytes as usize + STEP_BYTES),
             rest: offsets.start..end,
             bytes_max,
+            transactions,
+            marker: None,
         };
         while !builder.rest.is_empty() {
             let began = Instant::now();
-            let bytes_before = builder.bytes.len();
             let log = self.log().clone();
-            builder = group.blocking().run(move || builder.advance(&log).map(|()| builder)).await?;
-            group.peers().archive_budget().spend((builder.bytes.len() - bytes_before) as u64, began).await;
+            let bytes_read;
+            (bytes_read, builder) =
+                group.blocking().run(move || builder.advance(&log).map(|bytes| (bytes, builder))).await?;
+            group.peers().archive_budget().spend(bytes_read, began).await;
         }
-        group.blocking().run(move || builder.finish()).await.ok_or(ArchiveWorkError::Interrupted)
+        group.blocking().run(move || builder.finish()).await
     }
 
     /// Reads a whole file from its place, and compares it with its name.
@@ -499,37 +518,50 @@ impl Partition {
     }
 }
 
-/// Copies batches of the tail into a file in memory.
+/// Copies the committed batches of the tail into a file in memory.
 struct FileBuilder {
     writer: FileWriter,
     bytes: Vec<u8>,
     /// The offsets that are still to copy. Empty once the file is full.
     rest: Range<Offset>,
     bytes_max: u64,
+    transactions: Transactions,
+    /// Ends the file, unless a committed batch follows.
+    marker: Option<StoredBatch>,
 }
 
 impl FileBuilder {
-    /// Copies the next batches. Blocks.
-    fn advance(&mut self, log: &storage::PartitionLog) -> Result<(), ArchiveWorkError> {
-        let batches = match log.read(self.rest.start, self.rest.end, STEP_BYTES) {
+    /// Copies the next batches, and returns the bytes that were read. Blocks.
+    fn advance(&mut self, log: &storage::PartitionLog) -> Result<u64, ArchiveWorkError> {
+        let mut batches = match log.read(self.rest.start, self.rest.end, STEP_BYTES) {
             Ok(batches) if !batches.is_empty() => batches,
             Ok(_) | Err(storage::ReadError::Trimmed { .. }) => return Err(ArchiveWorkError::Interrupted),
             Err(error) => return Err(error.into()),
         };
+        let bytes_read = batches.iter().map(|stored| stored.batch.size_bytes() as u64).sum();
+        self.transactions.keep_committed(&mut batches);
         for stored in batches {
             if self.writer.record_count() > 0 && self.writer.size_bytes_with(&stored.batch) > self.bytes_max {
                 self.rest.end = self.rest.start;
                 break;
             }
-            self.writer.push(&stored, None, &mut self.bytes)?;
             self.rest.start = stored.batch.last_offset().next();
+            if stored.batch.is_marker() {
+                self.marker = Some(stored);
+            } else {
+                self.writer.push(&stored, None, &mut self.bytes)?;
+                self.marker = None;
+            }
         }
-        Ok(())
+        Ok(bytes_read)
     }
 
-    /// Returns `None` if the file has no batches.
-    fn finish(mut self) -> Option<LoadedFile> {
-        let entry = self.writer.finish(self.rest.start, &mut self.bytes)?;
-        Some(LoadedFile { entry, bytes: self.bytes.into() })
+    fn finish(mut self) -> Result<LoadedFile, ArchiveWorkError> {
+        if let Some(marker) = &self.marker {
+            self.writer.push(marker, None, &mut self.bytes)?;
+        }
+        let entry =
+            self.writer.finish(self.rest.start, &mut self.bytes).ok_or(ArchiveWorkError::Interrupted)?;
+        Ok(LoadedFile { entry, bytes: self.bytes.into() })
     }
 }

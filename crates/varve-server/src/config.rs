@@ -87,6 +87,8 @@ pub struct NodeConfig {
     pub store_timing: StoreTiming,
     /// How long a consumer group without members keeps its offsets.
     pub group_retention: Duration,
+    /// The longest timeout that a producer may choose for its transactions. More than an hour has no effect.
+    pub transaction_timeout_max: Duration,
     /// Bytes of all produce requests that are arriving or not yet answered.
     pub produce_bytes_in_flight_max: usize,
     /// Longest time that a stopping node waits for requests in progress.
@@ -206,6 +208,7 @@ impl NodeConfig {
             stores: Arc::new(CloudStores::default()),
             store_timing: StoreTiming::default(),
             group_retention: GROUP_RETENTION,
+            transaction_timeout_max: varve_broker::transactions::TIMEOUT_MAX,
             produce_bytes_in_flight_max: PRODUCE_BYTES_IN_FLIGHT_MAX,
             drain_timeout: DRAIN_TIMEOUT,
             listener: MuxLimits::default(),

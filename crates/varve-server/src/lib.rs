@@ -21,6 +21,7 @@ mod listener;
 mod node;
 mod security;
 mod telemetry;
+mod verified_producers;
 
 pub use config::{AclFiles, BuildInfo, ConfigError, NodeConfig, SecurityConfig};
 pub use discovery::{Discovery, GossipSettings};

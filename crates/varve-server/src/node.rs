@@ -16,12 +16,13 @@ use varve_broker::cluster::{
 };
 use varve_broker::limits::CHECK_INTERVAL;
 use varve_broker::replicas::run_storage_ticks;
+use varve_broker::topics::Replica;
 use varve_broker::{Broker, BrokerConfig, ClusterError, MemoryBudget, NodeHealth, PeerService, Shutdown};
 use varve_controller::FeatureLevel;
 use varve_env::Env;
 use varve_env::net::Network;
 use varve_net::{Mux, NodeCheck, PeerClient, PeerIdentity, TlsClientNetwork, TlsPeerNetwork};
-use varve_replica::{Peers, RaftTiming, WireNetwork};
+use varve_replica::{Partition, Peers, RaftTiming, WireNetwork};
 use varve_storage::{Storage, nested_data_dirs};
 
 use crate::error::{FailureSignal, FatalError, StartError, StopError};
@@ -189,6 +190,7 @@ impl Node {
             stores: Arc::clone(&config.stores),
             store_timing: config.store_timing,
             group_retention: config.group_retention,
+            transaction_timeout_max: config.transaction_timeout_max,
             produce_bytes_in_flight_max: config.produce_bytes_in_flight_max,
         };
         let broker = Broker::start(broker, &mut tasks).await;
@@ -238,6 +240,15 @@ impl Node {
     #[must_use]
     pub fn identity(&self) -> &NodeIdentity {
         &self.broker.view.identity
+    }
+
+    /// The node's open replica of a partition, for the simulation. Calls on it bypass authorization and all limits.
+    #[must_use]
+    pub fn replica(&self, topic: &str, partition: u32) -> Option<Partition> {
+        match self.broker.topics.known(topic)?.partition(partition).ok()?.replica() {
+            Replica::Open(replica) => Some(replica.clone()),
+            Replica::Failed(_) | Replica::Elsewhere => None,
+        }
     }
 
     /// Returns when the node cannot continue. The process should then report the error, end at once, and be started

@@ -1,13 +1,14 @@
 //! [`EndState`]: the state at the end of a log, and its encoding in checkpoints.
 
 use crate::frame::FRAME_BODY_BYTES_MAX;
-use crate::producers::{Producer, ProducerBatch};
+use crate::producers::{EndedTransaction, Producer, ProducerBatch};
 use crate::{BODY_BYTES_MAX, Entry, EntryKind, LogId, ProducerTable, Transactions};
 use bytes::{Buf, BufMut, Bytes};
 use std::sync::Arc;
 use varve_archive::{FILES_MAX, FileEntry, Manifest};
 use varve_types::{
     Batch, Index, Offset, PRODUCER_BATCHES_MAX, ProducerEpoch, ProducerId, Sequence, Term, Timestamp,
+    TransactionNumber,
 };
 
 /// Interval between two searches for silent producers, in milliseconds: one hour. A search at each entry would take too
@@ -20,7 +21,7 @@ pub(crate) const PRODUCERS_MAX: usize = 65_536;
 // The largest checkpoint fits into a frame, with 1 KiB for its fixed fields.
 const _: () = {
     let producer_bytes = PRODUCER_BYTES + PRODUCER_BATCHES_MAX * PRODUCER_BATCH_BYTES;
-    let tables_bytes = PRODUCERS_MAX * (producer_bytes + 2 * Transactions::MARK_BYTES);
+    let tables_bytes = PRODUCERS_MAX * producer_bytes + Transactions::ENCODED_BYTES_MAX;
     let manifest_bytes = FILES_MAX * FileEntry::ENCODED_BYTES;
     assert!(1024 + BODY_BYTES_MAX + tables_bytes + manifest_bytes <= FRAME_BODY_BYTES_MAX);
     // The largest import fits into an entry.
@@ -55,7 +56,7 @@ pub struct EndState {
     /// The files of the archive, according to the [`Archive`](crate::EntryKind::Archive), import and trim entries. Shared
     /// like the producers.
     pub manifest: Arc<Manifest>,
-    /// The open and the recently ended transactions.
+    /// The open transactions, and the aborted ones that have records in the tail.
     pub transactions: Transactions,
 }
 
@@ -70,7 +71,7 @@ impl EndState {
     /// log start offset. Without open transactions, the next offset.
     #[must_use]
     pub fn last_stable_offset(&self) -> Offset {
-        let oldest_open = self.transactions.open.values().map(|mark| mark.offset).min();
+        let oldest_open = self.transactions.open().map(|open| open.first_offset).min();
         oldest_open.map_or(self.next_offset, |offset| offset.max(self.log_start_offset))
     }
 
@@ -98,7 +99,10 @@ impl EndState {
             out.put_i64_le(id.get());
             out.put_i16_le(producer.epoch.get());
             out.put_u16_le(producer.batches().len() as u16);
-            out.put_u32_le(0);
+            out.put_u32_le(producer.ended.map_or(0, |ended| ended.number.get()));
+            out.put_u64_le(producer.ended.map_or(0, |ended| ended.offset.get()));
+            out.put_u64_le(producer.last_index.get());
+            out.put_i64_le(producer.last_append_time.get());
             for batch in producer.batches() {
                 out.put_i32_le(batch.first_sequence.get());
                 out.put_u32_le(batch.record_count);
@@ -174,7 +178,10 @@ impl EndState {
     pub fn apply(&mut self, entry: &Entry, batch: Option<&Batch>, producers_max: usize) {
         match entry.kind {
             EntryKind::Blank | EntryKind::Command => {}
-            EntryKind::Batch => self.apply_producer(entry, batch, producers_max),
+            EntryKind::Batch => {
+                self.transactions.apply(entry);
+                self.apply_producer(entry, batch, producers_max);
+            }
             EntryKind::Membership => {
                 // Copied, so that a few bytes do not keep a whole read buffer or a message of the leader in memory.
                 let body = Bytes::copy_from_slice(&entry.body);
@@ -184,7 +191,7 @@ impl EndState {
                 // A trim beyond the end deletes all records. It never skips offsets.
                 let start = entry.trim_offset().unwrap_or_default().min(self.next_offset);
                 self.log_start_offset = self.log_start_offset.max(start);
-                self.trim_manifest();
+                self.drop_obsolete();
             }
             EntryKind::Archive => self.apply_manifest_change(entry),
             EntryKind::Import => self.apply_import(entry),
@@ -193,7 +200,7 @@ impl EndState {
         self.last = Some(entry.log_id);
         let interval = |time: Timestamp| time.get().div_euclid(EXPIRY_INTERVAL_MS);
         if interval(entry.append_time) > interval(self.last_append_time) && !self.producers.is_empty() {
-            Arc::make_mut(&mut self.producers).remove_silent(entry.append_time);
+            Arc::make_mut(&mut self.producers).remove_silent(entry.append_time, &self.transactions);
         }
         self.last_append_time = self.last_append_time.max(entry.append_time);
     }
@@ -207,7 +214,7 @@ impl EndState {
             && Arc::make_mut(&mut self.manifest).apply(&change)
         {
             // A trim may have passed the new file while it was built.
-            self.trim_manifest();
+            self.drop_obsolete();
         }
     }
 
@@ -220,8 +227,10 @@ impl EndState {
         }
     }
 
-    /// Drops the files without records from the log start offset on. Copies a shared manifest only if there are any.
-    fn trim_manifest(&mut self) {
+    /// Drops the files without records from the log start offset on, and the aborted transactions without records in the
+    /// tail. Copies a shared manifest only if there are any.
+    fn drop_obsolete(&mut self) {
+        self.transactions.forget_before(self.log_start_offset.max(self.manifest.end()));
         if self.manifest.files().first().is_some_and(|first| first.end <= self.log_start_offset) {
             Arc::make_mut(&mut self.manifest).trim(self.log_start_offset);
         }
@@ -229,20 +238,26 @@ impl EndState {
 
     fn apply_producer(&mut self, entry: &Entry, batch: Option<&Batch>, producers_max: usize) {
         let Some((id, epoch, first_sequence)) = batch.and_then(Batch::producer) else { return };
-        let batch = ProducerBatch {
-            first_sequence,
-            record_count: entry.record_count,
-            first_offset: entry.base_offset,
-            append_time: entry.append_time,
-            index: entry.log_id.index,
-        };
-        Arc::make_mut(&mut self.producers).record(id, epoch, batch, producers_max);
+        let producers = Arc::make_mut(&mut self.producers);
+        if let Some(marker) = batch.and_then(Batch::marker) {
+            producers.record_marker(marker, entry);
+        } else {
+            let batch = ProducerBatch {
+                first_sequence,
+                record_count: entry.record_count,
+                first_offset: entry.base_offset,
+                append_time: entry.append_time,
+                index: entry.log_id.index,
+            };
+            producers.record(id, epoch, batch);
+        }
+        producers.remove_surplus(producers_max, &self.transactions);
     }
 }
 
 const FIXED_BYTES: usize = 8 + 8 + LOG_ID_BYTES + 8 + LOG_ID_BYTES + 4 + 4;
 const LOG_ID_BYTES: usize = 8 + 8 + 8;
-const PRODUCER_BYTES: usize = 8 + 2 + 2 + 4;
+const PRODUCER_BYTES: usize = 8 + 2 + 2 + 4 + 8 + 8 + 8;
 const PRODUCER_BATCH_BYTES: usize = 4 + 4 + 8 + 8 + 8;
 
 fn get_producer(fields: &mut Bytes) -> Option<(ProducerId, Producer)> {
@@ -252,7 +267,11 @@ fn get_producer(fields: &mut Bytes) -> Option<(ProducerId, Producer)> {
     let id = ProducerId::new(fields.get_i64_le());
     let mut producer = Producer::new(ProducerEpoch::new(fields.get_i16_le()));
     let batches_len = usize::from(fields.get_u16_le());
-    let _reserved = fields.get_u32_le();
+    let ended =
+        EndedTransaction { number: TransactionNumber::new(fields.get_u32_le()), offset: get_offset(fields)? };
+    producer.ended = (ended.number != TransactionNumber::NONE).then_some(ended);
+    producer.last_index = Index::new(fields.get_u64_le());
+    producer.last_append_time = Timestamp::new(fields.get_i64_le());
     if batches_len > PRODUCER_BATCHES_MAX || fields.len() < batches_len * PRODUCER_BATCH_BYTES {
         return None;
     }
@@ -292,9 +311,9 @@ fn len_u32(len: usize) -> u32 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::TransactionMark;
-    use std::collections::BTreeMap;
+    use crate::transactions::tests::{append, marker, records};
     use varve_archive::{FileName, ManifestChange, Place};
+    use varve_types::TransactionOutcome;
 
     fn state() -> EndState {
         let mut producers = ProducerTable::default();
@@ -306,7 +325,7 @@ mod tests {
                 append_time: Timestamp::new(3),
                 index: Index::new(n as u64 + 1),
             };
-            producers.record(ProducerId::new(i64::from(n % 2)), ProducerEpoch::new(0), batch, 10);
+            producers.record(ProducerId::new(i64::from(n % 2)), ProducerEpoch::new(0), batch);
         }
         let mut manifest = Manifest::default();
         assert!(manifest.apply(&change(0, 0, 4)));
@@ -321,17 +340,8 @@ mod tests {
             }),
             producers: Arc::new(producers),
             manifest: Arc::new(manifest),
-            transactions: Transactions { open: marks(&[5, 7]), ended: marks(&[4]) },
+            transactions: Transactions::default(),
         }
-    }
-
-    fn marks(offsets: &[u32]) -> BTreeMap<ProducerId, TransactionMark> {
-        let mark = |number: u32| TransactionMark {
-            number,
-            offset: Offset::new(number.into()),
-            append_time: Timestamp::new(3),
-        };
-        offsets.iter().map(|offset| (ProducerId::new((*offset).into()), mark(*offset))).collect()
     }
 
     /// A change under the membership of [`state`] that adds a file.
@@ -394,11 +404,13 @@ mod tests {
     #[test]
     fn the_oldest_open_transaction_holds_back_the_last_stable_offset() {
         let mut state = state();
-        assert_eq!(state.last_stable_offset(), Offset::new(5));
-        apply_trim(&mut state, 6);
-        assert_eq!(state.last_stable_offset(), Offset::new(6));
-        state.transactions.open.clear();
+        append(&mut state, records(7));
+        append(&mut state, records(8));
         assert_eq!(state.last_stable_offset(), Offset::new(9));
+        apply_trim(&mut state, 10);
+        assert_eq!(state.last_stable_offset(), Offset::new(10));
+        append(&mut state, marker(7, TransactionOutcome::Abort));
+        assert_eq!(state.last_stable_offset(), Offset::new(11));
     }
 
     #[test]

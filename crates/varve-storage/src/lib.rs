@@ -60,10 +60,10 @@ pub use error::{
     AppendError, ArchiveError, Damage, FileError, OpenError, ReadError, StopReason, TruncateError,
 };
 pub use log::{AppendDone, Appended, Archive, NewFile, PartitionLog, SegmentInfo, TruncateDone};
-pub use producers::{ProducerCheck, ProducerTable};
+pub use producers::{EndedTransaction, ProducerCheck, ProducerStatus, ProducerTable};
 pub use read_only::ReadOnlyStorage;
 pub use storage::{QUARANTINED_MAX, Storage, list_files, nested_data_dirs};
-pub use transactions::{TransactionMark, Transactions};
+pub use transactions::{OpenTransaction, Transactions, gap_marker};
 pub use varve_archive::{BoundedRead, Place, StoredBatch, TimestampedOffset};
 pub use verify::{Finding, Severity, Summary, verify};
 pub use votes::{Vote, VoteDone, VoteStore};

@@ -1,74 +1,305 @@
-//! [`Transactions`]: the transactions of a partition, and their encoding in checkpoints.
+//! [`Transactions`]: the open and the aborted transactions of a partition, and their encoding in checkpoints.
 
+use crate::Entry;
 use bytes::{Buf, BufMut, Bytes};
 use std::collections::BTreeMap;
-use varve_types::{Offset, ProducerId, Timestamp};
+use std::sync::Arc;
+use varve_archive::StoredBatch;
+use varve_types::{
+    Batch, Marker, Offset, ProducerEpoch, ProducerId, Timestamp, TransactionNumber, TransactionOutcome,
+};
 
-/// The open transactions of a partition, and the last one that each producer has ended there. This is state of its own:
-/// a trim may delete the records of an open transaction.
-///
-/// No entry changes it yet, so it is empty in all logs.
+/// The maximum number of open transactions in a partition.
+pub(crate) const OPEN_MAX: usize = 8192;
+/// The maximum number of aborted transactions in a tail, if all open ones were aborted.
+pub(crate) const ABORTED_MAX: usize = 32_768;
+/// From this number of aborted transactions on, the oldest records should move to the archive.
+const ABORTED_MANY: usize = ABORTED_MAX / 4;
+
+const OPEN_BYTES: usize = 8 + 2 + 8 + 8;
+const ABORTED_BYTES: usize = 8 + 8 + 8;
+
+/// The transactions that decide which records of a partition are visible. This is state of its own, not derived from
+/// the records: a trim may delete those of an open transaction. Cheap to clone.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Transactions {
-    /// The open transaction of each producer, with the position of its first batch.
-    pub open: BTreeMap<ProducerId, TransactionMark>,
-    /// The last ended transaction of each producer, with the position of its end marker. It keeps late batches and
-    /// repeated markers out.
-    pub ended: BTreeMap<ProducerId, TransactionMark>,
+    open: Arc<BTreeMap<ProducerId, OpenTransaction>>,
+    /// The first offset of each aborted transaction whose marker is in the tail, by its producer and that marker.
+    aborted: Arc<BTreeMap<(ProducerId, Offset), Offset>>,
+    /// The number of markers after the last batch of a producer.
+    trailing_markers: u64,
 }
 
-/// The beginning or the end of a transaction in a partition.
+/// A transaction that has records in a partition, and no marker yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct TransactionMark {
-    /// The number that the coordinator has given to the transaction. It wraps around.
-    pub number: u32,
-    /// The offset of the first record, or of the end marker.
-    pub offset: Offset,
-    /// The append time of that entry.
-    pub append_time: Timestamp,
+pub struct OpenTransaction {
+    /// Its producer.
+    pub producer: ProducerId,
+    /// The epoch of its batches.
+    pub epoch: ProducerEpoch,
+    /// The offset of its first record.
+    pub first_offset: Offset,
+    /// The append time of that record.
+    pub since: Timestamp,
 }
 
 impl Transactions {
-    /// Encoded bytes of one transaction, with its producer.
-    pub(crate) const MARK_BYTES: usize = 8 + 4 + 8 + 8;
+    /// The greatest size in a checkpoint.
+    pub(crate) const ENCODED_BYTES_MAX: usize = 16 + OPEN_MAX * OPEN_BYTES + ABORTED_MAX * ABORTED_BYTES;
+
+    /// The open transactions, in the order of their producers.
+    pub fn open(&self) -> impl ExactSizeIterator<Item = &OpenTransaction> {
+        self.open.values()
+    }
+
+    /// The open transaction of a producer.
+    #[must_use]
+    pub fn open_of(&self, producer: ProducerId) -> Option<&OpenTransaction> {
+        self.open.get(&producer)
+    }
+
+    /// Whether another transaction may begin. The limits keep a checkpoint within one frame.
+    #[must_use]
+    pub fn has_room(&self) -> bool {
+        self.open.len() < OPEN_MAX && self.open.len() + self.aborted.len() < ABORTED_MAX
+    }
+
+    /// The number of markers after the last batch of a producer.
+    #[must_use]
+    pub fn trailing_markers(&self) -> u64 {
+        self.trailing_markers
+    }
+
+    /// Whether so many transactions were aborted that [`Transactions::archive_target`] returns an offset.
+    #[must_use]
+    pub fn has_many_aborts(&self) -> bool {
+        self.aborted.len() >= ABORTED_MANY
+    }
+
+    /// If there are many aborted transactions, the end of an archive that makes half of them unnecessary.
+    #[must_use]
+    pub fn archive_target(&self) -> Option<Offset> {
+        if !self.has_many_aborts() {
+            return None;
+        }
+        let mut markers: Vec<Offset> = self.aborted.keys().map(|(_, marker)| *marker).collect();
+        let middle = markers.len() / 2;
+        Some(*markers.select_nth_unstable(middle).1)
+    }
+
+    /// Removes markers and aborted batches from consecutive batches below the last stable offset. If the last batch is
+    /// one of them, a marker at its last offset takes its place, so that the reader continues after it.
+    pub fn keep_committed(&self, batches: &mut Vec<StoredBatch>) {
+        let hidden_last = batches.pop_if(|last| self.is_hidden(&last.batch));
+        batches.retain(|stored| !self.is_hidden(&stored.batch));
+        batches.extend(hidden_last.map(|last| gap_marker(last.batch.last_offset(), last)));
+    }
+
+    /// Whether a batch below the last stable offset is a marker, or belongs to an aborted transaction.
+    #[must_use]
+    pub fn is_hidden(&self, batch: &Batch) -> bool {
+        batch.is_transactional() && (batch.is_marker() || self.is_aborted(batch))
+    }
+
+    /// Whether a batch belongs to a transaction that has not ended.
+    #[must_use]
+    pub fn is_open(&self, batch: &Batch) -> bool {
+        let open = batch.producer().and_then(|(producer, ..)| self.open_of(producer));
+        open.is_some_and(|open| open.first_offset <= batch.base_offset())
+    }
+
+    fn is_aborted(&self, batch: &Batch) -> bool {
+        let Some((producer, ..)) = batch.producer() else { return false };
+        let offset = batch.base_offset();
+        let next_abort = self.aborted.range((producer, offset)..=(producer, Offset::MAX)).next();
+        next_abort.is_some_and(|(_, first_offset)| *first_offset <= offset)
+    }
+
+    /// Applies an entry with a batch. Only reads the batch if it is transactional.
+    pub(crate) fn apply(&mut self, entry: &Entry) {
+        let batch = Batch::peek_is_transactional(&entry.body).then(|| entry.to_batch().ok()).flatten();
+        if let Some(marker) = batch.as_ref().and_then(Batch::marker) {
+            self.trailing_markers = self.trailing_markers.saturating_add(1);
+            return self.end(marker, entry.base_offset);
+        }
+        self.trailing_markers = 0;
+        if let Some((producer, epoch, _)) = batch.as_ref().and_then(Batch::producer)
+            && !self.open.contains_key(&producer)
+        {
+            let first_offset = entry.base_offset;
+            let open = OpenTransaction { producer, epoch, first_offset, since: entry.append_time };
+            Arc::make_mut(&mut self.open).insert(producer, open);
+        }
+    }
+
+    fn end(&mut self, marker: Marker, offset: Offset) {
+        let Some(open) = self.open.get(&marker.producer).copied() else { return };
+        Arc::make_mut(&mut self.open).remove(&marker.producer);
+        if marker.outcome == TransactionOutcome::Abort {
+            Arc::make_mut(&mut self.aborted).insert((marker.producer, offset), open.first_offset);
+        }
+    }
+
+    /// Forgets the aborted transactions that have no records from `offset` on.
+    pub(crate) fn forget_before(&mut self, offset: Offset) {
+        if self.aborted.keys().any(|(_, marker)| *marker <= offset) {
+            Arc::make_mut(&mut self.aborted).retain(|(_, marker), _| *marker > offset);
+        }
+    }
 
     pub(crate) fn encoded_len(&self) -> usize {
-        4 + 4 + (self.open.len() + self.ended.len()) * Self::MARK_BYTES
+        8 + 4 + self.open.len() * OPEN_BYTES + 4 + self.aborted.len() * ABORTED_BYTES
     }
 
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
-        for marks in [&self.open, &self.ended] {
-            out.put_u32_le(u32::try_from(marks.len()).expect("the producers of a partition are bounded"));
-            for (producer, mark) in marks {
-                out.put_i64_le(producer.get());
-                out.put_u32_le(mark.number);
-                out.put_u64_le(mark.offset.get());
-                out.put_i64_le(mark.append_time.get());
-            }
+        let count = |len: usize| u32::try_from(len).expect("the transactions of a partition are bounded");
+        out.put_u64_le(self.trailing_markers);
+        out.put_u32_le(count(self.open.len()));
+        for open in self.open.values() {
+            out.put_i64_le(open.producer.get());
+            out.put_i16_le(open.epoch.get());
+            out.put_u64_le(open.first_offset.get());
+            out.put_i64_le(open.since.get());
+        }
+        out.put_u32_le(count(self.aborted.len()));
+        for ((producer, marker), first_offset) in self.aborted.iter() {
+            out.put_i64_le(producer.get());
+            out.put_u64_le(first_offset.get());
+            out.put_u64_le(marker.get());
         }
     }
 
     /// Decodes the start of `fields`; `None` if it is malformed.
     pub(crate) fn decode(fields: &mut Bytes) -> Option<Self> {
-        Some(Self { open: get_marks(fields)?, ended: get_marks(fields)? })
+        let take_producer = |fields: &mut Bytes| fields.try_get_i64_le().ok().map(ProducerId::new);
+        let take_offset =
+            |fields: &mut Bytes| fields.try_get_u64_le().ok().map(Offset::new).filter(|o| *o <= Offset::MAX);
+        let trailing_markers = fields.try_get_u64_le().ok()?;
+        let mut open = BTreeMap::new();
+        for _ in 0..fields.try_get_u32_le().ok()? {
+            let transaction = OpenTransaction {
+                producer: take_producer(fields)?,
+                epoch: ProducerEpoch::new(fields.try_get_i16_le().ok()?),
+                first_offset: take_offset(fields)?,
+                since: Timestamp::new(fields.try_get_i64_le().ok()?),
+            };
+            open.insert(transaction.producer, transaction);
+        }
+        let mut aborted = BTreeMap::new();
+        for _ in 0..fields.try_get_u32_le().ok()? {
+            let producer = take_producer(fields)?;
+            let first_offset = take_offset(fields)?;
+            aborted.insert((producer, take_offset(fields)?), first_offset);
+        }
+        Some(Self { open: Arc::new(open), aborted: Arc::new(aborted), trailing_markers })
     }
 }
 
-fn get_marks(fields: &mut Bytes) -> Option<BTreeMap<ProducerId, TransactionMark>> {
-    let mut marks = BTreeMap::new();
-    for _ in 0..fields.try_get_u32_le().ok()? {
-        if fields.len() < Transactions::MARK_BYTES {
-            return None;
+/// A marker at `offset` that stands for records that a reader must not see, the last of which is in `hidden`. It ends no
+/// transaction. Kafka's clients know such markers from partitions to which a transaction has written nothing.
+#[must_use]
+pub fn gap_marker(offset: Offset, hidden: StoredBatch) -> StoredBatch {
+    let marker = Marker {
+        producer: ProducerId::new(0),
+        epoch: ProducerEpoch::new(0),
+        number: TransactionNumber::NONE,
+        outcome: TransactionOutcome::Abort,
+    };
+    let batch = marker.to_batch(hidden.batch.max_timestamp()).expect("its producer and epoch are valid");
+    StoredBatch { batch: batch.with_base_offset(offset), ..hidden }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+    use crate::{EndState, LogId};
+    use proptest::prelude::*;
+    use varve_types::{BatchBuilder, Compression, Sequence, Term};
+
+    /// A batch of two records. Producer 0 uses no transactions.
+    pub(crate) fn records(producer: i64) -> Batch {
+        let mut builder = BatchBuilder::new(Compression::None);
+        builder.producer(ProducerId::new(producer), ProducerEpoch::new(0), Sequence::new(0));
+        builder.transactional(producer != 0);
+        for _ in 0..2 {
+            builder.push(Timestamp::new(1), None, None, &[]).unwrap();
         }
-        let producer = ProducerId::new(fields.get_i64_le());
-        let mark = TransactionMark {
-            number: fields.get_u32_le(),
-            offset: Offset::new(fields.get_u64_le()),
-            append_time: Timestamp::new(fields.get_i64_le()),
-        };
-        if mark.offset > Offset::MAX || marks.insert(producer, mark).is_some() {
-            return None;
+        builder.build().unwrap()
+    }
+
+    pub(crate) fn marker(producer: i64, outcome: TransactionOutcome) -> Batch {
+        let producer = ProducerId::new(producer);
+        let marker =
+            Marker { producer, epoch: ProducerEpoch::new(0), number: TransactionNumber::new(1), outcome };
+        marker.to_batch(Timestamp::new(1)).unwrap()
+    }
+
+    pub(crate) fn append(state: &mut EndState, batch: Batch) -> StoredBatch {
+        let batch = batch.with_base_offset(state.next_offset);
+        let log_id = LogId::new(Term::new(1), state.next_index());
+        state.apply(&Entry::batch(log_id, Timestamp::new(1), batch.clone()), Some(&batch), 2);
+        StoredBatch { term: log_id.term, append_time: Timestamp::new(1), batch }
+    }
+
+    proptest! {
+        /// Each step is a producer, and the outcome if it ends its transaction.
+        #[test]
+        fn committed_reads_match_a_model(steps in prop::collection::vec((0..4_i64, any::<Option<bool>>()), 0..40)) {
+            let mut state = EndState::default();
+            let mut log = Vec::new();
+            let mut pending: BTreeMap<i64, Vec<Offset>> = BTreeMap::new();
+            let mut visible = Vec::new();
+            for (producer, commits) in steps {
+                let offset = state.next_offset;
+                log.push(append(&mut state, match commits {
+                    _ if producer == 0 => {
+                        visible.push(offset);
+                        records(0)
+                    }
+                    None => {
+                        pending.entry(producer).or_default().push(offset);
+                        records(producer)
+                    }
+                    Some(true) => {
+                        visible.extend(pending.remove(&producer).unwrap_or_default());
+                        marker(producer, TransactionOutcome::Commit)
+                    }
+                    Some(false) => {
+                        pending.remove(&producer);
+                        marker(producer, TransactionOutcome::Abort)
+                    }
+                }));
+                // The table has places for two producers, but must keep all that have an open transaction.
+                prop_assert!(pending.keys().all(|id| state.producers.status(ProducerId::new(*id)).is_some()));
+            }
+            let stable = pending.values().map(|offsets| offsets[0]).min().unwrap_or(state.next_offset);
+            prop_assert_eq!(state.last_stable_offset(), stable);
+            prop_assert_eq!(EndState::decode(state.encode()), Some(state.clone()));
+
+            for StoredBatch { batch, .. } in &log {
+                let is_pending = pending.values().flatten().any(|offset| *offset == batch.base_offset());
+                prop_assert_eq!(state.transactions.is_open(batch), is_pending);
+            }
+            log.retain(|stored| stored.batch.base_offset() < stable);
+            state.transactions.keep_committed(&mut log);
+            prop_assert_eq!(log.last().map(|last| last.batch.last_offset()), stable.prev());
+            log.pop_if(|last| last.batch.is_marker());
+            visible.retain(|offset| *offset < stable);
+            visible.sort();
+            prop_assert_eq!(log.iter().map(|stored| stored.batch.base_offset()).collect::<Vec<_>>(), visible);
         }
     }
-    Some(marks)
+
+    #[test]
+    fn many_aborts_ask_for_an_archive_that_ends_the_need() {
+        let mut state = EndState::default();
+        while state.transactions.archive_target().is_none() {
+            append(&mut state, records(1));
+            append(&mut state, marker(1, TransactionOutcome::Abort));
+        }
+        assert!(state.transactions.has_room());
+        let target = state.transactions.archive_target().unwrap();
+        state.transactions.forget_before(target);
+        assert_eq!(state.transactions.aborted.len(), ABORTED_MANY / 2 - 1);
+    }
 }

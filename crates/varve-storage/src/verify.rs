@@ -220,7 +220,9 @@ impl Verifier<'_> {
             return Ok(());
         }
         let mut count = |part| {
-            if let ArchivePart::Batch(stored, _) = part {
+            if let ArchivePart::Batch(stored, _) = part
+                && !stored.batch.is_marker()
+            {
                 self.summary.records += u64::from(stored.batch.record_count());
             }
             ControlFlow::Continue(())
@@ -482,7 +484,12 @@ impl SegmentPass<'_> {
             Ok(batch)
                 if batch.base_offset() == frame.base_offset
                     && batch.record_count() == frame.record_count
-                    && batch.check_dense().is_ok() => {}
+                    && batch.check_dense().is_ok() =>
+            {
+                if batch.is_marker() {
+                    self.records -= u64::from(frame.record_count);
+                }
+            }
             Ok(_) => {
                 self.bad_batches.push((position, format!("entry {} and its batch disagree", frame.index)))
             }

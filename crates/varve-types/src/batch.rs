@@ -85,6 +85,12 @@ impl Batch {
         codec(u16::from_be_bytes(*attributes)).ok()
     }
 
+    /// As [`Batch::is_transactional`], for the header of the batch in `bytes`. Nothing else is checked.
+    pub fn peek_is_transactional(bytes: &[u8]) -> bool {
+        let found = bytes.get(ATTRIBUTES_AT..).and_then(<[u8]>::first_chunk);
+        found.is_some_and(|found| u16::from_be_bytes(*found) & attributes::TRANSACTIONAL != 0)
+    }
+
     /// As [`Batch::producer`], for the header of the batch in `bytes`. Also `None` if `bytes` is shorter than a header.
     /// Nothing else is checked.
     pub fn peek_producer(bytes: &[u8]) -> Option<(ProducerId, ProducerEpoch, Sequence)> {
@@ -113,8 +119,8 @@ impl Batch {
     /// records are decompressed.
     ///
     /// A valid batch:
-    /// - uses no unsupported feature (transactions, control records, delete horizons, append times set by the client,
-    ///   unknown attribute bits);
+    /// - uses no unsupported feature (control records, delete horizons, append times set by the client, unknown
+    ///   attribute bits), and has a producer if it is transactional;
     /// - is dense, and within `limits`;
     /// - contains only well-formed records, with offset deltas 0, 1, 2..., header names in UTF-8 and timestamps that do
     ///   not overflow;
@@ -299,8 +305,9 @@ impl Batch {
         let attributes = self.header().attributes;
         let feature = match attributes & !attributes::COMPRESSION_MASK {
             0 => return Ok(()),
+            attributes::TRANSACTIONAL if self.producer().is_some() => return Ok(()),
+            attributes::TRANSACTIONAL => "a transaction without a producer",
             bits if bits & attributes::CONTROL != 0 => "control records",
-            bits if bits & attributes::TRANSACTIONAL != 0 => "transactions",
             bits if bits & attributes::DELETE_HORIZON != 0 => "a delete horizon",
             bits if bits & attributes::LOG_APPEND_TIME != 0 => "append times set by the producer",
             _ => "an unknown attribute bit",
@@ -394,7 +401,9 @@ fn check_producer(header: &RawHeader) -> Result<(), BatchError> {
     }
     check_field("producer id", id, "0 or more, or -1 for none", id >= 0)?;
     check_field("producer epoch", epoch.into(), "0 or more, as it has a producer id", epoch >= 0)?;
-    check_field("base sequence", sequence.into(), "0 or more, as it has a producer id", sequence >= 0)
+    // A marker has no sequence number.
+    let is_valid = sequence >= 0 || header.attributes & attributes::CONTROL != 0;
+    check_field("base sequence", sequence.into(), "0 or more, as it has a producer id", is_valid)
 }
 
 pub(crate) fn check_record(record: &RecordRef<'_>, limits: &Limits) -> Result<(), BatchError> {

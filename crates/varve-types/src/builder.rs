@@ -3,7 +3,9 @@
 use std::io;
 
 use crate::compressor::Compressor;
-use crate::header::{HEADER_BYTES, LENGTH_END, MAGIC, NO_EPOCH, NO_PRODUCER, RawHeader, write_checksum};
+use crate::header::{
+    HEADER_BYTES, LENGTH_END, MAGIC, NO_EPOCH, NO_PRODUCER, RawHeader, attributes, write_checksum,
+};
 use crate::{
     BATCH_BYTES_MAX, Batch, BatchError, Compression, HeaderRef, Limits, ProducerEpoch, ProducerId,
     RECORD_HEADERS_MAX, Sequence, Timestamp, varint,
@@ -23,6 +25,8 @@ pub struct BatchBuilder {
     compressor: Compressor,
     limits: Limits,
     producer: Option<(ProducerId, ProducerEpoch, Sequence)>,
+    /// The attributes, except for the codec.
+    attributes: u16,
     /// The encoded records.
     records: Vec<u8>,
     compressed: Vec<u8>,
@@ -47,6 +51,7 @@ impl BatchBuilder {
             compressor: Compressor::new(compression),
             limits,
             producer: None,
+            attributes: 0,
             records: Vec::new(),
             compressed: Vec::new(),
             count: 0,
@@ -60,6 +65,16 @@ impl BatchBuilder {
     pub fn producer(&mut self, id: ProducerId, epoch: ProducerEpoch, first: Sequence) -> &mut Self {
         self.producer = Some((id, epoch, first));
         self
+    }
+
+    /// Sets whether the next batches belong to a transaction of their [producer](BatchBuilder::producer).
+    pub fn transactional(&mut self, is_transactional: bool) -> &mut Self {
+        self.set_attributes(if is_transactional { attributes::TRANSACTIONAL } else { 0 });
+        self
+    }
+
+    pub(crate) fn set_attributes(&mut self, attributes: u16) {
+        self.attributes = attributes;
     }
 
     /// Adds one record.
@@ -194,7 +209,7 @@ impl BatchBuilder {
             partition_leader_epoch: NO_EPOCH,
             magic: MAGIC,
             crc: 0,
-            attributes: compression as u16,
+            attributes: self.attributes | compression as u16,
             last_offset_delta: self.count as i32 - 1,
             base_timestamp: self.base_timestamp,
             max_timestamp: self.max_timestamp,

@@ -126,6 +126,18 @@ reasons! {
     StaleMemberEpoch = "STALE_MEMBER_EPOCH", Never, happened: false, [GROUP];
     /// Another process has joined the consumer group with the same instance id.
     MemberReplaced = "MEMBER_REPLACED", Never, happened: false, [GROUP];
+    /// The previous transaction of the transactional id has not ended in all its partitions yet.
+    TransactionBusy = "TRANSACTION_BUSY", Always, happened: false, [];
+    /// The request does not fit the state of the transaction, for example because that has ended.
+    TransactionState = "TRANSACTION_STATE", Never, happened: false, [];
+    /// The cluster has forgotten the transactional id, or it has another producer id.
+    TransactionalIdUnknown = "TRANSACTIONAL_ID_UNKNOWN", Never, happened: false, [];
+    /// The timeout for transactions is zero, or above the maximum of the server.
+    TransactionTimeoutInvalid = "TRANSACTION_TIMEOUT_INVALID", Never, happened: false, [];
+    /// There is no such transactional id or transaction to describe or abort.
+    TransactionNotFound = "TRANSACTION_NOT_FOUND", Never, happened: false, [];
+    /// A transaction that has not ended contains offsets of the consumer group.
+    OffsetsPending = "OFFSETS_PENDING", Always, happened: false, [GROUP];
     /// The user does not exist.
     UserNotFound = "USER_NOT_FOUND", Never, happened: false, [];
     /// The user already exists.

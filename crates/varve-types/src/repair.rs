@@ -52,7 +52,7 @@ impl Batch {
     fn with_new_offset_deltas(&self, limits: &Limits) -> Result<Option<Self>, BatchError> {
         let mut builder = BatchBuilder::with_limits(self.compression(), *limits);
         if let Some((id, epoch, sequence)) = self.producer() {
-            builder.producer(id, epoch, sequence);
+            builder.producer(id, epoch, sequence).transactional(self.is_transactional());
         }
         for record in &self.records(limits)?.ignoring_offset_deltas() {
             let record = record?;
@@ -151,8 +151,8 @@ mod tests {
     #[test]
     fn other_errors_remain() {
         let batch = batch(Compression::None);
-        let sent = changed(&batch, |bytes| bytes[22] |= 1 << 4);
+        let sent = changed(&batch, |bytes| bytes[22] |= 1 << 5);
         let error = Batch::decode_and_repair(sent, &Limits::default()).unwrap_err();
-        assert!(matches!(error, BatchError::Unsupported { feature: "transactions", .. }), "{error}");
+        assert!(matches!(error, BatchError::Unsupported { feature: "control records", .. }), "{error}");
     }
 }

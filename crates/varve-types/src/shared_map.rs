@@ -71,6 +71,12 @@ impl<K: Clone + Hash + Ord, V: Clone> SharedMap<K, V> {
         self.buckets[bucket_of(key)].get_key_value(key).map(|(key, _)| key)
     }
 
+    /// The smallest key that is not below `start`. Searches every bucket, so it is slower than [`SharedMap::get`].
+    #[must_use]
+    pub fn first_key_from(&self, start: &K) -> Option<&K> {
+        self.buckets.iter().filter_map(|bucket| bucket.range(start..).next()).map(|(key, _)| key).min()
+    }
+
     /// Sets the value of a key, and returns the previous one.
     pub fn insert(&mut self, key: K, value: V) -> Option<V> {
         let previous = Arc::make_mut(&mut self.buckets[bucket_of(&key)]).insert(key, value);

@@ -11,7 +11,7 @@ use varve_types::TopicName;
 
 use crate::commands::{
     acl, backup, bench, cert, cluster, completion, console, consume, context, debug, dev, export, get,
-    gossip, group, health, produce, server, topic, user, verify, version,
+    gossip, group, health, produce, server, topic, transaction, user, verify, version,
 };
 use crate::context::{ContextChoice, ContextName, Target};
 use crate::failure::Failure;
@@ -108,6 +108,9 @@ pub(crate) enum Command {
     /// Show, reset and delete consumer groups
     #[command(subcommand)]
     Group(group::GroupCommand),
+    /// Show and abort transactions
+    #[command(subcommand)]
+    Transaction(transaction::TransactionCommand),
     /// Show and change topics, records and consumer groups in a browser
     Console(console::ConsoleArgs),
     /// Show and manage the cluster and its servers

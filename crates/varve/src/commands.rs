@@ -20,6 +20,7 @@ pub(crate) mod health;
 pub(crate) mod produce;
 pub(crate) mod server;
 pub(crate) mod topic;
+pub(crate) mod transaction;
 pub(crate) mod user;
 pub(crate) mod verify;
 pub(crate) mod version;
@@ -47,6 +48,7 @@ pub(crate) fn run(cli: Cli) -> Result<(), Failure> {
         Command::Get(args) => block_on(get::run(args)),
         Command::Topic(command) => block_on(topic::run(command, verbosity)),
         Command::Group(command) => block_on(group::run(command, verbosity)),
+        Command::Transaction(command) => block_on(transaction::run(command, verbosity)),
         Command::Console(args) => block_on(console::run(args, verbosity)),
         Command::Cluster(command) => block_on(cluster::run(command, verbosity)),
         Command::Backup(args) => block_on(backup::run(args, verbosity)),

@@ -138,6 +138,8 @@ fn exit_code(reason: Reason) -> Exit {
         | Reason::ShuttingDown
         | Reason::Overloaded
         | Reason::DiskFull
+        | Reason::TransactionBusy
+        | Reason::OffsetsPending
         | Reason::StoreUnavailable
         | Reason::StorageStopped => Exit::Unavailable,
         Reason::PermissionDenied | Reason::Unauthenticated | Reason::TlsFailed => Exit::Auth,
@@ -146,6 +148,7 @@ fn exit_code(reason: Reason) -> Exit {
         | Reason::PartitionNotFound
         | Reason::NodeNotFound
         | Reason::GroupNotFound
+        | Reason::TransactionNotFound
         | Reason::BackupNotFound
         | Reason::UserNotFound => Exit::NotFound,
         Reason::TopicExists
@@ -155,6 +158,8 @@ fn exit_code(reason: Reason) -> Exit {
         | Reason::UnknownMember
         | Reason::StaleMemberEpoch
         | Reason::MemberReplaced
+        | Reason::TransactionState
+        | Reason::TransactionalIdUnknown
         | Reason::ChangeRefused
         | Reason::NodeNameTaken
         | Reason::Quota
@@ -168,7 +173,7 @@ fn exit_code(reason: Reason) -> Exit {
         Reason::Deadline => Exit::Timeout,
         Reason::DataLoss => Exit::Unhealthy,
         Reason::Cancelled => Exit::Interrupted,
-        Reason::InvalidTopicName | Reason::InvalidRequest => Exit::Usage,
+        Reason::InvalidTopicName | Reason::InvalidRequest | Reason::TransactionTimeoutInvalid => Exit::Usage,
         _ => Exit::General,
     }
 }
@@ -202,6 +207,16 @@ fn api_hint(error: &ApiError) -> Option<String> {
         Reason::UnknownMember | Reason::StaleMemberEpoch => {
             "other members read the uncommitted records again; run the command again to join the group"
         }
+        Reason::TransactionBusy | Reason::OffsetsPending => {
+            "run the command again; if this lasts, `varve cluster health` shows what the transaction waits for"
+        }
+        Reason::TransactionState | Reason::TransactionalIdUnknown => {
+            "`varve transaction describe` shows the state of the transactional id"
+        }
+        Reason::TransactionTimeoutInvalid => {
+            "use a shorter timeout, or raise transaction-timeout-max of the servers"
+        }
+        Reason::TransactionNotFound => "`varve transaction list` lists the transactions",
         Reason::UserNotFound => "`varve user list` lists the users",
         Reason::UserExists => "add --replace to change the password of the user",
         Reason::NotInitialized => {
@@ -250,8 +265,12 @@ fn permission_hint(error: &ApiError) -> String {
     let subject = value(meta::SUBJECT);
     let object = value(meta::OBJECT);
     let action = value(meta::ACTION);
-    // A further rule does not help if one denies the action. Messages about consumer groups already suggest a rule.
-    if !value(meta::RULE).starts_with("no rule ") || object.starts_with("group:") {
+    // A further rule does not help if one denies the action. Messages about consumer groups and transactions already
+    // suggest a rule.
+    if !value(meta::RULE).starts_with("no rule ")
+        || object.starts_with("group:")
+        || object.starts_with("transaction:")
+    {
         return explain.into();
     }
     // Commands describe a topic before they read or write it.

@@ -172,6 +172,20 @@ check_verifiable_producer_and_consumer() {
   expect records 1000 "$(grep -c '"name":"record_data"' "$KAFKA_WORK_DIR/consumed")"
 }
 
+check_transactions() {
+  local topic
+  topic=$(fresh tools)
+  topics --create --topic "$topic" --partitions 1
+  "${java[@]}" org.apache.kafka.tools.ProducerPerformance "${server[@]}" --topic "$topic" --num-records 10 \
+    --record-size 10 --throughput -1 --transactional-id "$topic" --transaction-duration-ms 60000
+  is_complete() { tool TransactionsCommand list | matches -E "^$topic\s.*CompleteCommit"; }
+  eventually 60 is_complete
+  tool TransactionsCommand describe --transactional-id "$topic" | matches -E "\s$topic\s.*CompleteCommit" || fail "not described"
+  expect "lines about producers" 2 "$(tool TransactionsCommand describe-producers --topic "$topic" --partition 0 | grep -c .)"
+  expect "lines about hanging transactions" 1 "$(tool TransactionsCommand find-hanging --topic "$topic" | grep -c .)"
+  tool TransactionsCommand forceTerminateTransaction --transactionalId "$topic"
+}
+
 # Kafka's own test for servers that are not the newest Kafka.
 check_client_compatibility_test() {
   local topic brokers acls=true

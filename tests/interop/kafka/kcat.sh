@@ -110,14 +110,12 @@ check_unknown_topic_is_an_error() {
   grep -qi 'unknown topic' <<<"$output" || fail "$output"
 }
 
-# A server without transactions must say so at once: a client that waits or retries looks like an outage.
-check_transaction_commits_or_is_refused() {
-  local topic status=0
+check_transaction_commits() {
+  local topic
   topic=$(fresh kcat)
-  seq 1 3 | timeout 20 "${kcat[@]}" -P -p 0 -t "$topic" -X transactional.id="$topic" 2>"$KAFKA_WORK_DIR/errors" || status=$?
-  cat "$KAFKA_WORK_DIR/errors"
-  if [ $status = 124 ] || grep -q 'Timed out' "$KAFKA_WORK_DIR/errors"; then fail "neither committed nor refused"; fi
-  if [ $status = 0 ]; then expect records "1 2 3" "$(read_all "$topic" | xargs)"; fi
+  seq 1 3 | "${kcat[@]}" -P -p 0 -t "$topic" -m 60 -X transactional.id="$topic"
+  # The marker can be written after the answer to the commit, so wait for the records instead of reading to the end.
+  expect records "1 2 3" "$("${kcat[@]}" -C -q -c 3 -p 0 -o beginning -t "$topic" | xargs)"
 }
 
 "check_$1"

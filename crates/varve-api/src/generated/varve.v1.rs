@@ -33,7 +33,7 @@ pub struct ProduceRecord {
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Record {
     /// Offset in the partition. Offsets increase, but can have gaps: compaction
-    /// removes records.
+    /// removes records, and transactions take offsets that reads leave out.
     #[prost(uint64, tag = "1")]
     pub offset: u64,
     /// Key, if any.
@@ -100,10 +100,10 @@ pub struct ProduceRequest {
     pub records: ::prost::alloc::vec::Vec<ProduceRecord>,
     /// The batch as an encoded Kafka record batch, magic 2, which is more
     /// efficient. Its CRC and counts must be valid, and it must not be a control
-    /// or transactional batch. It is stored unchanged, including its compression,
-    /// except for its base offset. It must be within the server's limits, both
-    /// compressed and decompressed, and at most 8 MiB long. It requires an
-    /// explicit partition, or a topic with one partition.
+    /// batch. It is stored unchanged, including its compression, except for its
+    /// base offset. It must be within the server's limits, both compressed and
+    /// decompressed, and at most 8 MiB long. It requires an explicit partition, or
+    /// a topic with one partition.
     #[prost(bytes = "bytes", tag = "4")]
     pub encoded_batch: ::prost::bytes::Bytes,
     /// When to answer.
@@ -121,6 +121,13 @@ pub struct ProduceRequest {
     /// ignored.
     #[prost(string, tag = "8")]
     pub traceparent: ::prost::alloc::string::String,
+    /// Makes the batch part of the transaction of this producer, and begins one if
+    /// none is open (see TransactionService). The batch needs the producer id and
+    /// epoch of the transaction, and an encoded batch also the transactional bit.
+    /// It is answered as with ACKS_QUORUM. Errors: TRANSACTION_BUSY,
+    /// TRANSACTION_STATE, TRANSACTIONAL_ID_UNKNOWN.
+    #[prost(string, tag = "9")]
+    pub transactional_id: ::prost::alloc::string::String,
 }
 /// ProduceResponse acknowledges a batch.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -229,8 +236,9 @@ pub mod read_from {
         /// there is none.
         #[prost(message, tag = "2")]
         Time(::prost_types::Timestamp),
-        /// This many offsets before the high watermark, or the log start offset if
-        /// that is later. A compacted topic can have fewer records from there on.
+        /// This many offsets before the end of the partition (see ReadIsolation), or
+        /// the log start offset if that is later. There can be fewer records from
+        /// there on, because of gaps.
         #[prost(uint64, tag = "3")]
         TailOffset(u64),
     }
@@ -274,9 +282,9 @@ pub struct ConsumeRequest {
     /// Consistency.
     #[prost(enumeration = "ReadConsistency", tag = "5")]
     pub consistency: i32,
-    /// Wait until the high watermark of the answering replica is at least this, to
-    /// read your own writes from a follower. Fails with DEADLINE after the call's
-    /// deadline, at most 30 s.
+    /// Wait until the answering replica ends at this offset or later (see
+    /// ReadIsolation), to read your own writes from a follower. Fails with DEADLINE
+    /// after the call's deadline, at most 30 s.
     #[prost(uint64, optional, tag = "6")]
     pub min_applied_offset: ::core::option::Option<u64>,
     /// Format.
@@ -297,6 +305,9 @@ pub struct ConsumeRequest {
     /// next_offset.
     #[prost(bytes = "bytes", optional, tag = "10")]
     pub key: ::core::option::Option<::prost::bytes::Bytes>,
+    /// Isolation. A read with a key cannot have READ_ISOLATION_UNCOMMITTED.
+    #[prost(enumeration = "ReadIsolation", tag = "11")]
+    pub isolation: i32,
 }
 /// ConsumeResponse contains records of a partition.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -309,7 +320,8 @@ pub struct ConsumeResponse {
     pub batches: ::prost::alloc::vec::Vec<EncodedBatch>,
     /// Offset for the next read: after the last record returned, within the
     /// bounds. It can be beyond missing offsets, even in a response without
-    /// records, so do not compute it from the records.
+    /// records, so do not compute it from the records. A response without records
+    /// is only at the end of the partition if this offset is.
     #[prost(uint64, tag = "3")]
     pub next_offset: u64,
     /// Log start offset, as known to the answering replica.
@@ -318,6 +330,9 @@ pub struct ConsumeResponse {
     /// High watermark, as known to the answering replica.
     #[prost(uint64, tag = "5")]
     pub high_watermark: u64,
+    /// Last stable offset, as known to the answering replica: see GetTailResponse.
+    #[prost(uint64, tag = "6")]
+    pub last_stable_offset: u64,
 }
 /// ConsumeStreamRequest starts a stream of records.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -334,7 +349,7 @@ pub struct ConsumeStreamRequest {
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ConsumeStreamResponse {
     /// The records. A heartbeat has neither records nor batches, but current
-    /// offsets. So has the last response of a read that ends at a missing offset.
+    /// offsets. So has a response that only passes missing offsets.
     #[prost(message, optional, tag = "1")]
     pub batch: ::core::option::Option<ConsumeResponse>,
     /// The server will close soon: continue from next_offset on a new stream, to
@@ -415,6 +430,10 @@ pub struct GetTailResponse {
     /// Append time of the last committed record; absent if there is none.
     #[prost(message, optional, tag = "5")]
     pub last_append_time: ::core::option::Option<::prost_types::Timestamp>,
+    /// Last stable offset: the first offset of the oldest open transaction, or else
+    /// the high watermark. To read to the end, use it as until_offset.
+    #[prost(uint64, tag = "6")]
+    pub last_stable_offset: u64,
 }
 /// InitProducerRequest requests the id and epoch of a producer.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -513,6 +532,42 @@ impl ReadConsistency {
             "READ_CONSISTENCY_UNSPECIFIED" => Some(Self::Unspecified),
             "READ_CONSISTENCY_COMMITTED" => Some(Self::Committed),
             "READ_CONSISTENCY_LINEARIZABLE" => Some(Self::Linearizable),
+            _ => None,
+        }
+    }
+}
+/// ReadIsolation selects which records of transactions a read returns.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum ReadIsolation {
+    /// As READ_ISOLATION_COMMITTED.
+    Unspecified = 0,
+    /// No records of aborted transactions. The partition ends at its last stable
+    /// offset: all records after the first one of an open transaction wait until
+    /// that has ended, even in a linearizable read.
+    Committed = 1,
+    /// Also the records of open transactions, and those of aborted ones until they
+    /// are archived. The partition ends at its high watermark.
+    Uncommitted = 2,
+}
+impl ReadIsolation {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "READ_ISOLATION_UNSPECIFIED",
+            Self::Committed => "READ_ISOLATION_COMMITTED",
+            Self::Uncommitted => "READ_ISOLATION_UNCOMMITTED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "READ_ISOLATION_UNSPECIFIED" => Some(Self::Unspecified),
+            "READ_ISOLATION_COMMITTED" => Some(Self::Committed),
+            "READ_ISOLATION_UNCOMMITTED" => Some(Self::Uncommitted),
             _ => None,
         }
     }
@@ -755,9 +810,9 @@ pub mod log_service_client {
                 .insert(GrpcMethod::new("varve.v1.LogService", "ConsumeStream"));
             self.inner.server_streaming(req, path, codec).await
         }
-        /// Get returns the newest record with a key. It uses the index of a compacted
-        /// topic, and scans the records that have none. Errors: NOT_LEADER, NO_LEADER
-        /// and DATA_LOSS.
+        /// Get returns the newest record with a key that READ_ISOLATION_COMMITTED can
+        /// read. It uses the index of a compacted topic, and scans the records that
+        /// have none. Errors: NOT_LEADER, NO_LEADER and DATA_LOSS.
         pub async fn get(
             &mut self,
             request: impl tonic::IntoRequest<super::GetRequest>,
@@ -896,9 +951,9 @@ pub mod log_service_server {
         > {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
-        /// Get returns the newest record with a key. It uses the index of a compacted
-        /// topic, and scans the records that have none. Errors: NOT_LEADER, NO_LEADER
-        /// and DATA_LOSS.
+        /// Get returns the newest record with a key that READ_ISOLATION_COMMITTED can
+        /// read. It uses the index of a compacted topic, and scans the records that
+        /// have none. Errors: NOT_LEADER, NO_LEADER and DATA_LOSS.
         async fn get(
             &self,
             request: tonic::Request<super::GetRequest>,
@@ -1953,6 +2008,10 @@ pub struct Partition {
     /// compacted or has remote storage, or the partition has archive files.
     #[prost(message, optional, tag = "11")]
     pub archive: ::core::option::Option<PartitionArchive>,
+    /// Last stable offset of that replica: the first offset of the oldest open
+    /// transaction, or else the high watermark. Committed reads end there.
+    #[prost(uint64, optional, tag = "12")]
+    pub last_stable_offset: ::core::option::Option<u64>,
 }
 /// PartitionArchive describes the immutable files with the older records of a
 /// partition, and the state of its compaction.
@@ -4254,6 +4313,911 @@ pub mod cluster_service_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+/// TransactionalProducer identifies an instance of a producer, and one of its
+/// transactions.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TransactionalProducer {
+    /// Transactional id.
+    #[prost(string, tag = "1")]
+    pub transactional_id: ::prost::alloc::string::String,
+    /// Producer id; not negative.
+    #[prost(int64, tag = "2")]
+    pub producer_id: i64,
+    /// Epoch, 0 to 32767. Each transaction has another one, and its sequence
+    /// numbers start at 0 in each partition.
+    #[prost(int32, tag = "3")]
+    pub producer_epoch: i32,
+}
+/// InitTransactionalProducerRequest starts an instance of a producer.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct InitTransactionalProducerRequest {
+    /// Name of the producer that stays the same across restarts, 1 to 512 bytes
+    /// without control characters. If clients are authenticated, it belongs to the
+    /// subject that used it first.
+    #[prost(string, tag = "1")]
+    pub transactional_id: ::prost::alloc::string::String,
+    /// Time after its first write at which the server aborts a transaction, at most
+    /// transaction-timeout-max (1 h by default); absent means 60 s.
+    #[prost(message, optional, tag = "2")]
+    pub timeout: ::core::option::Option<::prost_types::Duration>,
+    /// Absent for a new instance. An instance that continues after
+    /// TRANSACTIONAL_ID_UNKNOWN sends its id and epoch, so that it cannot fence a
+    /// newer one (FENCED).
+    #[prost(message, optional, tag = "3")]
+    pub current: ::core::option::Option<TransactionalProducer>,
+}
+/// InitTransactionalProducerResponse identifies the instance.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct InitTransactionalProducerResponse {
+    /// Id and epoch for the first transaction.
+    #[prost(message, optional, tag = "1")]
+    pub producer: ::core::option::Option<TransactionalProducer>,
+    /// How the last transaction of the transactional id has ended.
+    #[prost(enumeration = "TransactionOutcome", tag = "2")]
+    pub last_outcome: i32,
+}
+/// EndTransactionRequest ends a transaction.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EndTransactionRequest {
+    /// Id and epoch of the transaction.
+    #[prost(message, optional, tag = "1")]
+    pub producer: ::core::option::Option<TransactionalProducer>,
+    /// Commit or abort.
+    #[prost(enumeration = "TransactionOutcome", tag = "2")]
+    pub outcome: i32,
+}
+/// EndTransactionResponse confirms the outcome.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EndTransactionResponse {
+    /// Id and epoch for the next transaction.
+    #[prost(message, optional, tag = "1")]
+    pub producer: ::core::option::Option<TransactionalProducer>,
+}
+/// Transaction describes the current or last transaction of a transactional id.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Transaction {
+    /// Transactional id, with its current producer id and epoch.
+    #[prost(message, optional, tag = "1")]
+    pub producer: ::core::option::Option<TransactionalProducer>,
+    /// State.
+    #[prost(enumeration = "TransactionState", tag = "2")]
+    pub state: i32,
+    /// Time after start_time at which the server aborts it.
+    #[prost(message, optional, tag = "3")]
+    pub timeout: ::core::option::Option<::prost_types::Duration>,
+    /// Time of its first write; absent after it has ended.
+    #[prost(message, optional, tag = "4")]
+    pub start_time: ::core::option::Option<::prost_types::Timestamp>,
+    /// Its partitions, as far as the caller may describe their topics. While it
+    /// ends, only those in which it has not ended yet. Offsets of consumer groups
+    /// appear as partitions of the topic "__groups". Empty in lists.
+    #[prost(message, repeated, tag = "5")]
+    pub partitions: ::prost::alloc::vec::Vec<TransactionPartition>,
+}
+/// TransactionPartition is a partition that a transaction writes to.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TransactionPartition {
+    /// Topic.
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    /// Partition.
+    #[prost(uint32, tag = "2")]
+    pub partition: u32,
+}
+/// ListTransactionsRequest selects transactions.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListTransactionsRequest {
+    /// Also list the transactional ids whose last transaction has ended.
+    #[prost(bool, tag = "1")]
+    pub all: bool,
+}
+/// ListTransactionsResponse contains the transactions.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListTransactionsResponse {
+    /// Transactions, sorted by transactional id.
+    #[prost(message, repeated, tag = "1")]
+    pub transactions: ::prost::alloc::vec::Vec<Transaction>,
+}
+/// DescribeTransactionRequest selects a transactional id.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DescribeTransactionRequest {
+    /// Transactional id.
+    #[prost(string, tag = "1")]
+    pub transactional_id: ::prost::alloc::string::String,
+}
+/// DescribeTransactionResponse contains the transaction.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DescribeTransactionResponse {
+    /// The transaction.
+    #[prost(message, optional, tag = "1")]
+    pub transaction: ::core::option::Option<Transaction>,
+}
+/// AbortTransactionRequest selects a transactional id.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AbortTransactionRequest {
+    /// Transactional id.
+    #[prost(string, tag = "1")]
+    pub transactional_id: ::prost::alloc::string::String,
+}
+/// AbortTransactionResponse is empty.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AbortTransactionResponse {}
+/// TransactionOutcome is how a transaction ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum TransactionOutcome {
+    /// In a response: there was no transaction. Invalid in a request.
+    Unspecified = 0,
+    /// Its records and offsets become visible.
+    Commit = 1,
+    /// Its records and offsets are discarded.
+    Abort = 2,
+}
+impl TransactionOutcome {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "TRANSACTION_OUTCOME_UNSPECIFIED",
+            Self::Commit => "TRANSACTION_OUTCOME_COMMIT",
+            Self::Abort => "TRANSACTION_OUTCOME_ABORT",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "TRANSACTION_OUTCOME_UNSPECIFIED" => Some(Self::Unspecified),
+            "TRANSACTION_OUTCOME_COMMIT" => Some(Self::Commit),
+            "TRANSACTION_OUTCOME_ABORT" => Some(Self::Abort),
+            _ => None,
+        }
+    }
+}
+/// TransactionState is the state of the current or last transaction of a
+/// transactional id.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum TransactionState {
+    /// Never sent.
+    Unspecified = 0,
+    /// The instance of the producer has had no transaction yet.
+    Empty = 1,
+    /// It has begun, and its outcome is not decided.
+    Open = 2,
+    /// It is committed, but has not ended in all its partitions yet.
+    Committing = 3,
+    /// It is aborted, but has not ended in all its partitions yet.
+    Aborting = 4,
+    /// It was committed.
+    Committed = 5,
+    /// It was aborted.
+    Aborted = 6,
+}
+impl TransactionState {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "TRANSACTION_STATE_UNSPECIFIED",
+            Self::Empty => "TRANSACTION_STATE_EMPTY",
+            Self::Open => "TRANSACTION_STATE_OPEN",
+            Self::Committing => "TRANSACTION_STATE_COMMITTING",
+            Self::Aborting => "TRANSACTION_STATE_ABORTING",
+            Self::Committed => "TRANSACTION_STATE_COMMITTED",
+            Self::Aborted => "TRANSACTION_STATE_ABORTED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "TRANSACTION_STATE_UNSPECIFIED" => Some(Self::Unspecified),
+            "TRANSACTION_STATE_EMPTY" => Some(Self::Empty),
+            "TRANSACTION_STATE_OPEN" => Some(Self::Open),
+            "TRANSACTION_STATE_COMMITTING" => Some(Self::Committing),
+            "TRANSACTION_STATE_ABORTING" => Some(Self::Aborting),
+            "TRANSACTION_STATE_COMMITTED" => Some(Self::Committed),
+            "TRANSACTION_STATE_ABORTED" => Some(Self::Aborted),
+            _ => None,
+        }
+    }
+}
+/// Generated client implementations.
+pub mod transaction_service_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// TransactionService makes records in several partitions, and offsets of
+    /// consumer groups, visible together or not at all.
+    ///
+    /// A producer calls InitTransactionalProducer once. Its first Produce or
+    /// CommitOffsets with the transactional id begins a transaction, and
+    /// EndTransaction ends it. docs/transactions.md describes the protocol.
+    ///
+    /// Any server accepts any call, and forwards it to the coordinator of the
+    /// transactional id. Any call may fail with PERMISSION_DENIED and
+    /// INVALID_REQUEST, with NOT_LEADER and NO_LEADER while the coordinator changes,
+    /// and a change with COMMIT_UNKNOWN and TRANSACTION_BUSY.
+    #[derive(Debug, Clone)]
+    pub struct TransactionServiceClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl<T> TransactionServiceClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> TransactionServiceClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            TransactionServiceClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// InitTransactionalProducer starts an instance of a producer. It fences the
+        /// former instance, and aborts its open transaction. Errors:
+        /// TRANSACTION_TIMEOUT_INVALID, QUOTA, FENCED.
+        pub async fn init_transactional_producer(
+            &mut self,
+            request: impl tonic::IntoRequest<super::InitTransactionalProducerRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::InitTransactionalProducerResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/varve.v1.TransactionService/InitTransactionalProducer",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new(
+                        "varve.v1.TransactionService",
+                        "InitTransactionalProducer",
+                    ),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// EndTransaction commits or aborts the open transaction. Commit only after
+        /// all its writes were acknowledged. If the outcome is unknown, repeat the
+        /// request unchanged. The outcome is final when the call returns, and readers
+        /// see it unless a partition is unavailable. Errors: FENCED (a newer instance
+        /// was started, or the server has aborted the transaction: an abort succeeds
+        /// only in the second case), TRANSACTION_STATE (there is nothing to commit),
+        /// TRANSACTIONAL_ID_UNKNOWN.
+        pub async fn end_transaction(
+            &mut self,
+            request: impl tonic::IntoRequest<super::EndTransactionRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::EndTransactionResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/varve.v1.TransactionService/EndTransaction",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("varve.v1.TransactionService", "EndTransaction"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// ListTransactions returns the transactions that have not ended, as far as the
+        /// caller may describe them, sorted by transactional id.
+        pub async fn list_transactions(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListTransactionsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListTransactionsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/varve.v1.TransactionService/ListTransactions",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("varve.v1.TransactionService", "ListTransactions"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// DescribeTransaction returns the current or last transaction of a
+        /// transactional id. Errors: TRANSACTION_NOT_FOUND.
+        pub async fn describe_transaction(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DescribeTransactionRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeTransactionResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/varve.v1.TransactionService/DescribeTransaction",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("varve.v1.TransactionService", "DescribeTransaction"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// AbortTransaction aborts the open transaction of a transactional id, as its
+        /// timeout would. A retry may abort the next one. Errors:
+        /// TRANSACTION_NOT_FOUND, TRANSACTION_STATE (none is open).
+        pub async fn abort_transaction(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AbortTransactionRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::AbortTransactionResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/varve.v1.TransactionService/AbortTransaction",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("varve.v1.TransactionService", "AbortTransaction"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod transaction_service_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with TransactionServiceServer.
+    #[async_trait]
+    pub trait TransactionService: std::marker::Send + std::marker::Sync + 'static {
+        /// InitTransactionalProducer starts an instance of a producer. It fences the
+        /// former instance, and aborts its open transaction. Errors:
+        /// TRANSACTION_TIMEOUT_INVALID, QUOTA, FENCED.
+        async fn init_transactional_producer(
+            &self,
+            request: tonic::Request<super::InitTransactionalProducerRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::InitTransactionalProducerResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// EndTransaction commits or aborts the open transaction. Commit only after
+        /// all its writes were acknowledged. If the outcome is unknown, repeat the
+        /// request unchanged. The outcome is final when the call returns, and readers
+        /// see it unless a partition is unavailable. Errors: FENCED (a newer instance
+        /// was started, or the server has aborted the transaction: an abort succeeds
+        /// only in the second case), TRANSACTION_STATE (there is nothing to commit),
+        /// TRANSACTIONAL_ID_UNKNOWN.
+        async fn end_transaction(
+            &self,
+            request: tonic::Request<super::EndTransactionRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::EndTransactionResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// ListTransactions returns the transactions that have not ended, as far as the
+        /// caller may describe them, sorted by transactional id.
+        async fn list_transactions(
+            &self,
+            request: tonic::Request<super::ListTransactionsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListTransactionsResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// DescribeTransaction returns the current or last transaction of a
+        /// transactional id. Errors: TRANSACTION_NOT_FOUND.
+        async fn describe_transaction(
+            &self,
+            request: tonic::Request<super::DescribeTransactionRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeTransactionResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// AbortTransaction aborts the open transaction of a transactional id, as its
+        /// timeout would. A retry may abort the next one. Errors:
+        /// TRANSACTION_NOT_FOUND, TRANSACTION_STATE (none is open).
+        async fn abort_transaction(
+            &self,
+            request: tonic::Request<super::AbortTransactionRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::AbortTransactionResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+    }
+    /// TransactionService makes records in several partitions, and offsets of
+    /// consumer groups, visible together or not at all.
+    ///
+    /// A producer calls InitTransactionalProducer once. Its first Produce or
+    /// CommitOffsets with the transactional id begins a transaction, and
+    /// EndTransaction ends it. docs/transactions.md describes the protocol.
+    ///
+    /// Any server accepts any call, and forwards it to the coordinator of the
+    /// transactional id. Any call may fail with PERMISSION_DENIED and
+    /// INVALID_REQUEST, with NOT_LEADER and NO_LEADER while the coordinator changes,
+    /// and a change with COMMIT_UNKNOWN and TRANSACTION_BUSY.
+    #[derive(Debug)]
+    pub struct TransactionServiceServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> TransactionServiceServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for TransactionServiceServer<T>
+    where
+        T: TransactionService,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/varve.v1.TransactionService/InitTransactionalProducer" => {
+                    #[allow(non_camel_case_types)]
+                    struct InitTransactionalProducerSvc<T: TransactionService>(
+                        pub Arc<T>,
+                    );
+                    impl<
+                        T: TransactionService,
+                    > tonic::server::UnaryService<
+                        super::InitTransactionalProducerRequest,
+                    > for InitTransactionalProducerSvc<T> {
+                        type Response = super::InitTransactionalProducerResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<
+                                super::InitTransactionalProducerRequest,
+                            >,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as TransactionService>::init_transactional_producer(
+                                        &inner,
+                                        request,
+                                    )
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = InitTransactionalProducerSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/varve.v1.TransactionService/EndTransaction" => {
+                    #[allow(non_camel_case_types)]
+                    struct EndTransactionSvc<T: TransactionService>(pub Arc<T>);
+                    impl<
+                        T: TransactionService,
+                    > tonic::server::UnaryService<super::EndTransactionRequest>
+                    for EndTransactionSvc<T> {
+                        type Response = super::EndTransactionResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::EndTransactionRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as TransactionService>::end_transaction(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = EndTransactionSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/varve.v1.TransactionService/ListTransactions" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListTransactionsSvc<T: TransactionService>(pub Arc<T>);
+                    impl<
+                        T: TransactionService,
+                    > tonic::server::UnaryService<super::ListTransactionsRequest>
+                    for ListTransactionsSvc<T> {
+                        type Response = super::ListTransactionsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListTransactionsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as TransactionService>::list_transactions(
+                                        &inner,
+                                        request,
+                                    )
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListTransactionsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/varve.v1.TransactionService/DescribeTransaction" => {
+                    #[allow(non_camel_case_types)]
+                    struct DescribeTransactionSvc<T: TransactionService>(pub Arc<T>);
+                    impl<
+                        T: TransactionService,
+                    > tonic::server::UnaryService<super::DescribeTransactionRequest>
+                    for DescribeTransactionSvc<T> {
+                        type Response = super::DescribeTransactionResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DescribeTransactionRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as TransactionService>::describe_transaction(
+                                        &inner,
+                                        request,
+                                    )
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DescribeTransactionSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/varve.v1.TransactionService/AbortTransaction" => {
+                    #[allow(non_camel_case_types)]
+                    struct AbortTransactionSvc<T: TransactionService>(pub Arc<T>);
+                    impl<
+                        T: TransactionService,
+                    > tonic::server::UnaryService<super::AbortTransactionRequest>
+                    for AbortTransactionSvc<T> {
+                        type Response = super::AbortTransactionResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::AbortTransactionRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as TransactionService>::abort_transaction(
+                                        &inner,
+                                        request,
+                                    )
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = AbortTransactionSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for TransactionServiceServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "varve.v1.TransactionService";
+    impl<T> tonic::server::NamedService for TransactionServiceServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
 /// TopicPartitions selects partitions of a topic.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TopicPartitions {
@@ -4383,6 +5347,12 @@ pub struct CommitOffsetsRequest {
     /// Offsets.
     #[prost(message, repeated, tag = "5")]
     pub offsets: ::prost::alloc::vec::Vec<GroupOffset>,
+    /// Makes the offsets part of the transaction of this producer, and begins one
+    /// if none is open (see TransactionService). Abort it if an offset is rejected.
+    /// Errors: FENCED, TRANSACTION_BUSY, TRANSACTION_STATE,
+    /// TRANSACTIONAL_ID_UNKNOWN.
+    #[prost(message, optional, tag = "6")]
+    pub transactional_producer: ::core::option::Option<TransactionalProducer>,
 }
 /// CommitOffsetsResponse lists the offsets that were not stored.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -4764,7 +5734,8 @@ pub mod group_service_client {
             self.inner.unary(req, path, codec).await
         }
         /// FetchOffsets returns committed offsets. For an unknown group it returns
-        /// none.
+        /// none. If an open transaction may still replace one of them, it waits for up
+        /// to a second, and then fails with OFFSETS_PENDING: repeat the call.
         pub async fn fetch_offsets(
             &mut self,
             request: impl tonic::IntoRequest<super::FetchOffsetsRequest>,
@@ -4946,7 +5917,8 @@ pub mod group_service_server {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
         /// FetchOffsets returns committed offsets. For an unknown group it returns
-        /// none.
+        /// none. If an open transaction may still replace one of them, it waits for up
+        /// to a second, and then fails with OFFSETS_PENDING: repeat the call.
         async fn fetch_offsets(
             &self,
             request: tonic::Request<super::FetchOffsetsRequest>,
@@ -5690,7 +6662,8 @@ pub struct RestoreBackupRequest {
     /// Replication factor, 1 to 7; absent for that in the backup.
     #[prost(uint32, optional, tag = "6")]
     pub replication_factor: ::core::option::Option<u32>,
-    /// As in TopicSettings; absent for the setting in the backup.
+    /// As in TopicSettings; absent for the setting in the backup. If topics is
+    /// empty, it only lengthens retentions.
     #[prost(uint64, optional, tag = "7")]
     pub retention_ms: ::core::option::Option<u64>,
 }
@@ -5716,7 +6689,7 @@ pub struct RestoredBackup {
     /// Number of restored users.
     #[prost(uint64, tag = "3")]
     pub users: u64,
-    /// What the caller should know, such as records that retention will delete.
+    /// Warnings for the operator, such as records that retention will delete.
     #[prost(string, repeated, tag = "4")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -5774,7 +6747,7 @@ pub struct BranchedTopic {
     /// Size of the files that it shares with the source, in bytes.
     #[prost(uint64, tag = "2")]
     pub shared_bytes: u64,
-    /// What the caller should know, such as records that retention will delete.
+    /// Warnings for the operator, such as records that retention will delete.
     #[prost(string, repeated, tag = "3")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -5842,7 +6815,8 @@ pub mod backup_service_client {
     /// A call that returns a stream can take hours, so set no deadline. The server
     /// sends the progress at least every two seconds, and the result in the last
     /// message. The work stops if the call is cancelled, or if the server stops
-    /// (SHUTTING_DOWN). The same request to any server continues it.
+    /// (SHUTTING_DOWN). The same request to any server continues a backup or a
+    /// restore.
     ///
     /// Any call may fail as those of ClusterService do. A call that uses a store may
     /// also fail with STORE_UNAVAILABLE and STORE_REJECTED, and one that reads a
@@ -5969,7 +6943,8 @@ pub mod backup_service_client {
             self.inner.unary(req, path, codec).await
         }
         /// VerifyBackup reads all files of a backup, and checks them. Missing and
-        /// damaged files are part of the result, not an error.
+        /// damaged files are part of the result, not an error. It writes a damage report
+        /// for each damaged file, so that the next backup uploads it again.
         pub async fn verify_backup(
             &mut self,
             request: impl tonic::IntoRequest<super::VerifyBackupRequest>,
@@ -6194,7 +7169,8 @@ pub mod backup_service_server {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
         /// VerifyBackup reads all files of a backup, and checks them. Missing and
-        /// damaged files are part of the result, not an error.
+        /// damaged files are part of the result, not an error. It writes a damage report
+        /// for each damaged file, so that the next backup uploads it again.
         async fn verify_backup(
             &self,
             request: tonic::Request<super::VerifyBackupRequest>,
@@ -6287,7 +7263,8 @@ pub mod backup_service_server {
     /// A call that returns a stream can take hours, so set no deadline. The server
     /// sends the progress at least every two seconds, and the result in the last
     /// message. The work stops if the call is cancelled, or if the server stops
-    /// (SHUTTING_DOWN). The same request to any server continues it.
+    /// (SHUTTING_DOWN). The same request to any server continues a backup or a
+    /// restore.
     ///
     /// Any call may fail as those of ClusterService do. A call that uses a store may
     /// also fail with STORE_UNAVAILABLE and STORE_REJECTED, and one that reads a

@@ -6,10 +6,11 @@ use prost::Message;
 use prost_types::FileDescriptorSet;
 use prost_types::method_options::IdempotencyLevel;
 
-const PROTOS: [&str; 6] = [
+const PROTOS: [&str; 7] = [
     "varve/v1/log.proto",
     "varve/v1/cluster.proto",
     "varve/v1/group.proto",
+    "varve/v1/transaction.proto",
     "varve/v1/backup.proto",
     "varve/v1/debug.proto",
     "log/v1/log.proto",

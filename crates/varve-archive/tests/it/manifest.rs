@@ -153,13 +153,12 @@ fn keys_of_backups_and_of_uploads_are_told_apart() {
     let name = "ab".repeat(32);
     assert_eq!(backup.object_key(), format!("files/{name}"));
     assert_eq!(remote.object_key(), format!("files/000000000000001f-{name}"));
-    let parse = |key: &str| (FileName::of_key(key), upload_of_key(key));
-    assert_eq!(parse(&backup.object_key()), (Some(backup.name), None));
-    assert_eq!(parse(&remote.object_key()), (None, Some(0x1f)));
+    assert_eq!(upload_of_key(&backup.object_key()), None);
+    assert_eq!(upload_of_key(&remote.object_key()), Some(0x1f));
     for key in [backup.object_key(), remote.object_key()] {
         for other in [key.replace("ab", "AB"), key.replace("ab", "é"), format!("{key}0"), format!("a/{key}")]
         {
-            assert_eq!(parse(&other), (None, None), "{other}");
+            assert_eq!(upload_of_key(&other), None, "{other}");
         }
     }
 }

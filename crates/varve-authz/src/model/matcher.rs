@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::action::{ANY, GROUP_PREFIX};
+use crate::action::{ANY, kind_prefix};
 use crate::error::Problem;
 use crate::limits::{LINE_BYTES_MAX, NESTED_BRACKETS_MAX};
 use crate::rule::Rule;
@@ -109,11 +109,10 @@ impl FieldCondition {
 }
 
 /// Whether a key matches a pattern, which may end with `*`. Unlike in Casbin, a prefix of topics such as `g*` matches no
-/// consumer groups, although their keys begin with `group:`.
+/// consumer groups, although their keys begin with `group:`. The same holds for transactional ids.
 pub(super) fn key_match(key: &str, pattern: &str) -> bool {
     let Some(prefix) = pattern.strip_suffix(ANY) else { return key == pattern };
-    let is_same_kind =
-        prefix.is_empty() || prefix.starts_with(GROUP_PREFIX) || !key.starts_with(GROUP_PREFIX);
+    let is_same_kind = prefix.is_empty() || kind_prefix(prefix) == kind_prefix(key);
     is_same_kind && key.starts_with(prefix)
 }
 

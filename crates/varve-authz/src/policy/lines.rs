@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use crate::action::{ANY, Action, GROUP_PREFIX};
+use crate::action::{ANY, Action, kind_prefix};
 use crate::error::{PolicyError, Problem};
 use crate::limits::{LINE_BYTES_MAX, RULES_MAX, SUBJECT_BYTES_MAX, TOPIC_BYTES_MAX};
 use crate::model::{Field, Model};
@@ -174,18 +174,13 @@ fn object(value: &str, model: &Model) -> Result<String, Problem> {
         None => (value, false),
     };
     let is_name_byte = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'_' | b'-');
-    let is_valid = match name.strip_prefix(GROUP_PREFIX) {
-        // Groups may have any name. A `*` is only a wildcard at the end, so one elsewhere is a mistake.
-        Some(group) => {
-            group.len() <= TOPIC_BYTES_MAX && !group.contains('*') && (is_prefix || !group.is_empty())
-        }
-        None => {
-            name.len() <= TOPIC_BYTES_MAX
-                && name.bytes().all(is_name_byte)
-                && (is_prefix || !matches!(name, "." | ".."))
-        }
+    let (kind, name) = name.split_at(kind_prefix(name).len());
+    let is_valid = match kind {
+        "" => name.bytes().all(is_name_byte) && (is_prefix || !matches!(name, "." | "..")),
+        // Groups and transactional ids may have any name. A `*` is only a wildcard at the end, so one elsewhere is a mistake.
+        _ => !name.contains('*') && (is_prefix || !name.is_empty()),
     };
-    if !is_valid {
+    if !is_valid || name.len() > TOPIC_BYTES_MAX {
         return Err(Problem::Object { object: value.to_owned() });
     }
     if is_prefix && !model.features.prefixes {

@@ -368,3 +368,13 @@ fn groups_have_rules_of_their_own() {
     assert!(!policy.decide("a", Object::Topic("billing"), Action::Consume).allowed);
     assert!(policy.decide("a", Object::Group("billing"), Action::Describe).allowed);
 }
+
+#[test]
+fn transactional_ids_have_rules_of_their_own() {
+    let policy = policy("p, a, transaction:pay*, produce\np, b, t*, produce\np, c, *, produce\n");
+    let allows = |subject, name| policy.decide(subject, Object::Transaction(name), Action::Produce).allowed;
+    assert!(allows("a", "payments") && allows("c", "payments"));
+    assert!(!allows("a", "audit") && !allows("b", "payments"));
+    assert!(policy.decide("a", Object::Transaction("payments"), Action::Describe).allowed);
+    assert!(!policy.decide("a", Object::SomeTopic, Action::Produce).allowed);
+}

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::future::try_join_all;
 use futures::{StreamExt, TryStreamExt, stream};
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use varve_authz::{Action, Object};
 use varve_controller::{Command, LastBackup};
 use varve_env::store::StoreUrl;
@@ -43,10 +43,11 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 impl Broker {
     /// Backs up the cluster: topics with their records, users, the policy, and the offsets of consumer groups. Uploads
     /// only what the store lacks, and reads all of that back. A run that fails or is dropped leaves no backup, and the
-    /// next one reuses its files.
+    /// next one reuses its files. Waits for the transactions that are open when it reaches their partitions.
     ///
     /// # Errors
-    /// `PERMISSION_DENIED`; `STORE_REJECTED`; `STORE_UNAVAILABLE`; if a partition or a consumer group cannot be read.
+    /// `PERMISSION_DENIED`; `STORE_REJECTED`; `STORE_UNAVAILABLE`; `TRANSACTION_BUSY` if a transaction never ends; if a
+    /// partition or a consumer group cannot be read.
     pub async fn create_backup(
         &self,
         ctx: &RequestContext,
@@ -211,6 +212,7 @@ impl Run<'_> {
             leader: LeaderArchive::new(self.broker, &target),
             progress_key: Uploaded::key(&self.broker.view.identity.cluster_id, target.id()),
             uploaded: None,
+            first_mark: None,
             goal: None,
             has_advanced: false,
             bytes_left: 0,
@@ -236,6 +238,8 @@ struct PartitionRun<'a> {
     progress_key: String,
     /// What the store has at `progress_key`.
     uploaded: Option<Uploaded>,
+    /// The high watermark of the first mark, and when that was taken.
+    first_mark: Option<(Offset, Instant)>,
     /// The offset up to which records are backed up, and the archive at the last mark.
     goal: Option<(Offset, ArchivedLog)>,
     /// Whether the current attempt has less left to do than the one before.
@@ -262,9 +266,9 @@ impl PartitionRun<'_> {
             };
             attempts += 1;
             failures = if std::mem::take(&mut self.has_advanced) { 1 } else { failures + 1 };
-            let may_pass = is_interrupted(&error) || error.retryable(true);
-            let is_pointless = failures == FAILURES_MAX || attempts == ATTEMPTS_MAX;
-            if !may_pass || is_pointless || self.run.broker.shutdown.has_begun() {
+            let is_transient = is_interrupted(&error) || error.retryable(true);
+            let is_exhausted = failures == FAILURES_MAX || attempts == ATTEMPTS_MAX;
+            if !is_transient || is_exhausted || self.run.broker.shutdown.has_begun() {
                 return Err(error);
             }
             tracing::debug!(partition = %self.target, %error, "the backup takes a new mark");
@@ -274,7 +278,7 @@ impl PartitionRun<'_> {
     }
 
     async fn attempt(&mut self) -> Result<ArchivedLog, ApiError> {
-        let mark = self.leader.mark().await?;
+        let mark = self.leader.stable_mark(&mut self.first_mark).await?;
         let goal = self.choose_goal(&mark);
         let is_same_history = self.is_same_history(&mark).await?;
         if !is_same_history {

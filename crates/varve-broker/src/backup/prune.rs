@@ -110,8 +110,8 @@ async fn list_roots(repository: &Repository) -> Result<BTreeMap<String, Listed>,
     Ok(roots)
 }
 
-/// Returns the report, and the keys to delete: of roots, of logs and files, and of markers. Backups that began up to
-/// `expired_ms` have expired, and other objects that were written up to `old_ms` are past their [`GRACE`].
+/// Returns the report, and the keys to delete: of roots, of logs and files, and of damage reports. Backups that began
+/// up to `expired_ms` have expired, and other objects that were written up to `old_ms` are past their [`GRACE`].
 async fn find_garbage(
     repository: &Repository,
     roots: &BTreeMap<String, Listed>,
@@ -164,19 +164,19 @@ async fn find_garbage(
             objects.push(format!("{LOGS}/{name}"));
         }
     }
-    // Before the files, so that the file of each marker is listed if it exists.
-    let mut markers = repository.list_hashes(DAMAGED).await?;
+    // Before the files, so that the file of each damage report is listed if it exists.
+    let mut damage_reports = repository.list_hashes(DAMAGED).await?;
     for (name, listed) in repository.list_hashes(FILES).await? {
         if listed.modified_ms <= old_ms && !needed_files.contains(&name) {
             objects.push(format!("{FILES}/{name}"));
             pruned.files += 1;
             pruned.bytes = pruned.bytes.saturating_add(listed.size_bytes);
         } else {
-            markers.remove(&name);
+            damage_reports.remove(&name);
         }
     }
-    let markers = markers.keys().map(|name| format!("{DAMAGED}/{name}")).collect();
-    Ok((pruned, [unneeded_roots, objects, markers]))
+    let damage_reports = damage_reports.keys().map(|name| format!("{DAMAGED}/{name}")).collect();
+    Ok((pruned, [unneeded_roots, objects, damage_reports]))
 }
 
 fn in_backup(id: &str, error: ApiError) -> ApiError {

@@ -13,7 +13,6 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use futures::TryStreamExt;
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use time::{Date, Month, OffsetDateTime};
 use tokio::time::sleep;
@@ -26,6 +25,7 @@ use varve_types::{ApiError, Offset, PartitionId, Reason, Timestamp, meta};
 use crate::backup::BackupSummary;
 use crate::broker::Broker;
 use crate::error::{invalid, quota, store_error};
+use crate::stores::{decode_json, encode_json};
 
 /// The directory of descriptions.
 pub(super) const BACKUPS: &str = "backups";
@@ -35,7 +35,7 @@ pub(super) const LOGS: &str = "logs";
 pub(super) const FILES: &str = "files";
 /// The directory of [`Uploaded`], by cluster and partition.
 pub(super) const PROGRESS: &str = "progress";
-/// The directory of markers for files that have to be uploaded again.
+/// The directory of damage reports, for files that have to be uploaded again.
 pub(super) const DAMAGED: &str = "damaged";
 
 /// Objects that one request reads or deletes at the same time.
@@ -58,11 +58,6 @@ const ATTEMPTS_MAX: u32 = 5;
 
 /// The pause after the first failed attempt. It grows with each further one.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-
-/// The start of a JSON object in a store, with the version of the format. The checksum and the content follow.
-const JSON_START: &str = r#"{"version":1,"sha256":""#;
-const JSON_CONTENT: &str = r#"","content":"#;
-const JSON_END: &str = "}\n";
 
 /// Everything in a backup except the records.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -315,7 +310,7 @@ impl Repository {
     /// # Errors
     /// `DATA_LOSS` if it is missing or damaged; the errors of a store.
     pub(super) async fn check_file(&self, file: &FileEntry) -> Result<(), ApiError> {
-        let key = format!("{FILES}/{}", file.name);
+        let key = file.object_key();
         let mut wrong = Vec::new();
         for _ in 0..ATTEMPTS_MAX {
             let (size_bytes, hash) = self.hash_object(&key, file.size_bytes).await?;
@@ -468,18 +463,6 @@ where
     call().await
 }
 
-fn encode_json(content: &impl Serialize) -> Bytes {
-    let content = serde_json::to_string(content).expect("the keys of all maps are strings");
-    format!("{JSON_START}{}{JSON_CONTENT}{content}{JSON_END}", FileName::of(content.as_bytes())).into()
-}
-
-fn decode_json<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
-    let text = str::from_utf8(bytes).ok()?.strip_prefix(JSON_START)?.strip_suffix(JSON_END)?;
-    let (checksum, content) = text.split_once(JSON_CONTENT)?;
-    let is_intact = FileName::of(content.as_bytes()).to_string() == checksum;
-    is_intact.then(|| serde_json::from_str(content).ok())?
-}
-
 /// The id for a time in milliseconds since 1970; `None` unless its year has four digits.
 fn id_of_time(unix_ms: i64) -> Option<String> {
     let time = OffsetDateTime::from_unix_timestamp_nanos(i128::from(unix_ms) * 1_000_000).ok()?;
@@ -513,18 +496,6 @@ mod tests {
             ["", "20261226T050000.123Z/..", "20261326T050000.123Z", "20261226T050000.-12Z", "2026é226T"]
         {
             assert_eq!(time_of_id(other), None, "{other}");
-        }
-    }
-
-    #[test]
-    fn any_flipped_bit_of_a_json_object_is_detected() {
-        let bytes = encode_json(&[1, 2]);
-        assert_eq!(decode_json(&bytes), Some([1, 2]));
-        assert_eq!(serde_json::from_slice::<serde_json::Value>(&bytes).unwrap()["content"][1], 2);
-        for bit in 0..bytes.len() * 8 {
-            let mut damaged = bytes.to_vec();
-            damaged[bit / 8] ^= 1 << (bit % 8);
-            assert_eq!(decode_json::<[u8; 2]>(&damaged), None);
         }
     }
 }

@@ -57,9 +57,9 @@ pub struct RestoreRequest {
     pub at: Option<Timestamp>,
     /// The number of replicas; `None` for that in the backup.
     pub replication_factor: Option<u32>,
-    /// The retention in milliseconds: `None` for that in the backup, `Some(None)` for ever. Without `topics`, it
+    /// The retention in milliseconds: `None` for that in the backup, 0 for ever. Without `topics`, it
     /// shortens no retention.
-    pub retention: Option<Option<u64>>,
+    pub retention_ms: Option<u64>,
 }
 
 /// The result of [`Broker::restore`].
@@ -71,7 +71,7 @@ pub struct Restored {
     pub groups: u64,
     /// The number of users that were created.
     pub users: u64,
-    /// What the caller should know.
+    /// Warnings for the operator.
     pub warnings: Vec<String>,
 }
 
@@ -339,13 +339,13 @@ impl Restore<'_> {
     /// The topic to create.
     fn define(&self, topic: &SelectedTopic, warnings: &mut Vec<String>) -> Result<NewImport, ApiError> {
         let SelectedTopic { backup, saved, .. } = topic;
-        let RestoreRequest { store, topics, rename, at, replication_factor, retention, .. } = self.request;
+        let RestoreRequest { store, topics, rename, at, replication_factor, retention_ms, .. } = self.request;
         let name = rename.clone().map_or_else(|| TopicName::new(&saved.name), Ok)?;
         // One value for all topics must not delete records of those that keep them for longer. 0 is for ever.
         let saved_ms = self.broker.topics.defaults().apply(&saved.settings).retention_ms;
         let is_longer = |ms: u64| ms == 0 || (1..ms).contains(&saved_ms);
-        let retention = retention.filter(|ms| !topics.is_empty() || ms.is_none_or(is_longer));
-        let mut settings = with_retention(&saved.settings, retention);
+        let retention_ms = retention_ms.filter(|ms| !topics.is_empty() || is_longer(*ms));
+        let mut settings = with_retention(&saved.settings, retention_ms);
         if settings.has_remote_storage() && self.broker.view.state().store().is_none() {
             settings.remote_storage = None;
             warnings.push(format!(

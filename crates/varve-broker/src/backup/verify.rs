@@ -81,7 +81,7 @@ impl Broker {
             bytes_total: backup.size_bytes,
             ..BackupProgress::default()
         });
-        let marked = repository.list_hashes(DAMAGED).await?;
+        let damage_reports = repository.list_hashes(DAMAGED).await?;
         let mut verified = BackupVerified { backup, files: 0, bytes: 0, problems: Vec::new() };
         let mut problem_count = 0;
         let mut report = |problem: String| {
@@ -111,7 +111,7 @@ impl Broker {
                     match checked {
                         Ok(()) => {
                             intact.insert((file.name, file.size_bytes));
-                            if marked.contains_key(&file.name) {
+                            if damage_reports.contains_key(&file.name) {
                                 // At worst the file is uploaded once more.
                                 drop(repository.unmark_damaged(file.name).await);
                             }

@@ -401,7 +401,11 @@ mod tests {
     fn topic_is_created_at_the_append_time_of_its_command() {
         let mut state = MetadataState::default();
         state.apply(register(1), Timestamp::default()).unwrap();
-        let create = Command::CreateGroupsTopic { created_ms: Timestamp::default(), alive: Vec::new() };
+        let create = Command::CreateInternalTopic {
+            kind: varve_controller::TopicKind::Groups,
+            created_ms: Timestamp::default(),
+            alive: Vec::new(),
+        };
         state.apply(create, Timestamp::new(7)).unwrap();
         assert_eq!(state.topic(GROUPS_TOPIC).unwrap().created_ms, Timestamp::new(7));
     }

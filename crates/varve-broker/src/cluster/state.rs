@@ -43,7 +43,7 @@ impl StateMachine for MetadataState {
         // Commands get their time here, because the clock of the node that has created them may be wrong.
         match &mut command {
             Command::CreateTopic { created_ms, .. }
-            | Command::CreateGroupsTopic { created_ms, .. }
+            | Command::CreateInternalTopic { created_ms, .. }
             | Command::BeginTopic { created_ms, .. } => *created_ms = append_time,
             Command::MaintainNode { started_ms, .. } => *started_ms = append_time,
             Command::SetUser { user, .. } => user.password_set_ms = append_time,

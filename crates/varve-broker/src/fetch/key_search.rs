@@ -12,7 +12,9 @@ use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
-use varve_replica::{Consistency, KeyRead, Newest, Partition, Progress, ReadError, Searched, Start};
+use varve_replica::{
+    Consistency, Isolation, KeyRead, Newest, Partition, Progress, ReadError, Searched, Start,
+};
 use varve_storage::{BoundedRead, StoredBatch};
 use varve_types::{ApiError, Offset, Reason, Timestamp};
 
@@ -222,8 +224,7 @@ impl Reader {
                 BoundedRead::Batches(batches) if !batches.is_empty() => return Ok(batches),
                 BoundedRead::Batches(_) => {
                     self.advance_to(position.next);
-                    let is_at_tail = self.next >= self.source.range().high_watermark;
-                    if is_at_tail || self.has_ended() || Instant::now() >= deadline {
+                    if self.is_at_tail() || self.has_ended() || Instant::now() >= deadline {
                         return Ok(Vec::new());
                     }
                 }
@@ -298,7 +299,9 @@ pub(crate) async fn find_newest(
     // The first step may have run on another replica. This one has to be at least as current as that was.
     let min_offset = searched.as_ref().map(|searched| searched.offsets.end);
     let consistency = if min_offset.is_some() { Consistency::Committed } else { consistency };
-    let start = ReadStart { at: Start::Tail, out_of_range: OutOfRange::Clamp, consistency, min_offset };
+    let isolation = Isolation::ReadCommitted;
+    let start =
+        ReadStart { at: Start::Tail, out_of_range: OutOfRange::Clamp, consistency, isolation, min_offset };
     begin_read(target, replica, &start).await?;
     let step = || {
         let replica = replica.clone();

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tokio::time::timeout;
-use varve_replica::{Consistency, Partition, Peers, Progress, ReadError, Start};
+use varve_replica::{Consistency, Isolation, Partition, Peers, Progress, ReadError, Start};
 use varve_storage::{BoundedRead, TimestampedOffset};
 use varve_types::{ApiError, Offset, Timestamp};
 
@@ -23,7 +23,22 @@ pub(crate) async fn log_end(peers: &Peers, replica: &Partition) -> Option<LogEnd
     let time = peers.append_time();
     let passed = timeout(BARRIER_TIMEOUT, replica.barrier(Consistency::Linearizable)).await;
     let is_leader = matches!(passed, Ok(Ok(_))) && replica.progress().leader == Some(peers.node());
-    is_leader.then(|| LogEnd { next_offset: replica.status().next_offset, time })
+    let oldest_open = replica.open_transactions().iter().map(|open| (open.first_offset, open.since)).min();
+    is_leader.then(|| LogEnd { next_offset: replica.status().next_offset, time, oldest_open })
+}
+
+/// Reads whole batches, as [`Partition::read_committed`] or [`Partition::read_within`] does. Any of them can be a marker.
+pub(crate) async fn read_batches(
+    replica: &Partition,
+    isolation: Isolation,
+    from: Offset,
+    until: Option<Offset>,
+    bytes_max: usize,
+) -> Result<BoundedRead, ReadError> {
+    match isolation {
+        Isolation::ReadCommitted => replica.read_committed(from, until, bytes_max).await,
+        Isolation::ReadUncommitted => replica.read_within(from, until, bytes_max).await,
+    }
 }
 
 /// Finds the offset at which a read of this node's replica begins, once the replica is as current as the read demands.
@@ -43,12 +58,17 @@ pub(crate) async fn begin_read(
 }
 
 async fn find_start(replica: &Partition, start: &ReadStart) -> Result<Offset, ReadError> {
-    let committed = replica.barrier(start.consistency).await?;
-    replica.wait_committed(start.min_offset.map_or(committed, |offset| offset.max(committed))).await?;
+    replica.barrier(start.consistency).await?;
+    let progress =
+        replica.follow().wait_for_end(start.min_offset.unwrap_or_default(), start.isolation).await?;
     if let Start::Offset(offset) = start.at {
         let is_beyond_tail = || {
-            let tail = replica.progress().high_watermark;
-            offset > tail || (offset == tail && start.out_of_range == OutOfRange::RefuseTail)
+            let progress = replica.progress();
+            match start.out_of_range {
+                OutOfRange::RefuseTail => offset >= progress.end(start.isolation),
+                // An offset after the last stable one is valid: the read waits for it.
+                _ => offset > progress.high_watermark,
+            }
         };
         if is_beyond_tail() {
             if start.out_of_range == OutOfRange::Wait && offset < Offset::MAX {
@@ -57,11 +77,17 @@ async fn find_start(replica: &Partition, start: &ReadStart) -> Result<Offset, Re
             barrier_before_refusal(replica).await?;
         }
         if start.out_of_range == OutOfRange::RefuseTail && is_beyond_tail() {
-            let LogRange { log_start_offset, high_watermark } = LogRange::of(replica);
+            let LogRange { log_start_offset, high_watermark, .. } = LogRange::of(replica);
             return Err(ReadError::BeyondTail { offset, log_start_offset, high_watermark });
         }
     }
-    replica.resolve(start.at, start.out_of_range == OutOfRange::Clamp).await
+    let before_end = match start.at {
+        Start::Tail => 0,
+        Start::TailMinus(offsets) => offsets,
+        at => return replica.resolve(at, start.out_of_range == OutOfRange::Clamp).await,
+    };
+    let offset = progress.end(start.isolation).get().saturating_sub(before_end);
+    Ok(Offset::new(offset).max(progress.log_start_offset))
 }
 
 /// Updates the high watermark before an offset beyond it is refused. A follower learns it from the leader, and a new
@@ -89,7 +115,8 @@ pub(super) async fn barrier(
 }
 
 /// Finds a record of this node's replica by its create time: the first one with `time` or a later one, or without
-/// `time` the one with the greatest. Includes every record that was committed before this call.
+/// `time` the one with the greatest. Includes every record that was committed before this call, up to the end that
+/// `isolation` has. As in Kafka, the result can be an aborted record or a marker.
 ///
 /// # Errors
 /// If the partition has no leader, or the records cannot be read.
@@ -99,6 +126,7 @@ pub async fn find_by_create_time(
     target: &TopicPartition,
     replica: &Partition,
     time: Option<Timestamp>,
+    isolation: Isolation,
 ) -> Result<Option<TimestampedOffset>, ApiError> {
     // A new leader learns that the last records are committed only when its own first entry is. Without them, the
     // search may find nothing, and Kafka's consumers then begin at the end of the log.
@@ -107,8 +135,8 @@ pub async fn find_by_create_time(
         let replica = replica.clone();
         // The search reads and decompresses batches of any size.
         cpu_pool.run(ctx, Effort::Unknown, move || match time {
-            Some(time) => replica.offset_at_create_time(time),
-            None => replica.max_create_time(),
+            Some(time) => replica.offset_at_create_time(time, isolation),
+            None => replica.max_create_time(isolation),
         })
     };
     let found = replica.load_and_repeat(search).await.map_err(|error| target.read_error(error))?;
@@ -124,14 +152,14 @@ pub(crate) async fn tail(
     consistency: Consistency,
 ) -> Result<Tail, ApiError> {
     barrier(target, replica, consistency).await?;
-    let Progress { log_start_offset, high_watermark, term, .. } = replica.progress();
+    let Progress { log_start_offset, last_stable_offset, high_watermark, term, .. } = replica.progress();
     let mut log_start_time = None;
     let mut last_append_time = None;
     if let Some(last) = high_watermark.prev().filter(|last| *last >= log_start_offset) {
         log_start_time = append_time(replica, log_start_offset).await;
         last_append_time = append_time(replica, last).await;
     }
-    Ok(Tail { log_start_offset, high_watermark, term, log_start_time, last_append_time })
+    Ok(Tail { log_start_offset, last_stable_offset, high_watermark, term, log_start_time, last_append_time })
 }
 
 /// When the record at an offset was appended; `None` if it cannot be read. For a missing offset, this is the time of the
@@ -167,11 +195,19 @@ mod tests {
         let pool = &cluster.brokers[&leader].cpu_pool;
         let Replica::Open(replica) = target.replica() else { panic!("the replica is open") };
         for time in [Some(TestCluster::SECOND_TIME), None] {
-            let find =
-                async || match within(find_by_create_time(pool, &anyone(), &target, replica, time)).await {
-                    Err(error) if matches!(error.reason, Reason::NoLeader | Reason::NotLeader) => None,
-                    found => Some(found.unwrap()),
-                };
+            let find = async || match within(find_by_create_time(
+                pool,
+                &anyone(),
+                &target,
+                replica,
+                time,
+                Isolation::default(),
+            ))
+            .await
+            {
+                Err(error) if matches!(error.reason, Reason::NoLeader | Reason::NotLeader) => None,
+                found => Some(found.unwrap()),
+            };
             let found = until("the leader answers", find).await;
             assert_eq!(found.map(|found| found.offset), Some(Offset::new(1)));
         }
@@ -193,10 +229,11 @@ mod tests {
             assert!(tokio::task::unconstrained(work).now_or_never().is_none());
             ends.push(end);
         }
-        let mut waiting = Box::pin(find_by_create_time(&broker.cpu_pool, &alice, &target, &replica, None));
+        let find =
+            |ctx| find_by_create_time(&broker.cpu_pool, ctx, &target, &replica, None, Isolation::default());
+        let mut waiting = Box::pin(find(&alice));
         assert!(timeout(Duration::from_millis(100), &mut waiting).await.is_err());
-        let other = find_by_create_time(&broker.cpu_pool, &bob, &target, &replica, None);
-        assert!(within(other).await.unwrap().is_some());
+        assert!(within(find(&bob)).await.unwrap().is_some());
         drop(ends);
         assert!(within(waiting).await.unwrap().is_some());
     }

@@ -18,7 +18,7 @@ use crate::shutdown::Shutdown;
 /// An item of a streamed read.
 #[derive(Debug)]
 pub enum StreamEvent {
-    /// New records. The piece is empty if the read has only passed missing offsets.
+    /// New records. The piece has none if the read has only passed missing offsets or markers.
     Piece(Piece),
     /// The topic has new partitions, or there were no new records within the heartbeat interval. The piece is empty.
     Heartbeat(Piece),
@@ -51,14 +51,15 @@ impl Reader {
         let topic = self.target.topic.name.to_string();
         let partition = self.target.partition;
         let streams = &self.broker.streams;
+        let isolation = self.isolation;
         match &self.source {
             Source::Local { replica, .. } => {
                 let replica = replica.clone();
-                streams.open_consume(topic, partition, self.next, move || replica.progress().high_watermark)
+                streams.open_consume(topic, partition, self.next, move || replica.progress().end(isolation))
             }
             Source::Remote(remote) => {
                 let range = remote.follow_range();
-                streams.open_consume(topic, partition, self.next, move || range.borrow().high_watermark)
+                streams.open_consume(topic, partition, self.next, move || range.borrow().end(isolation))
             }
         }
     }

@@ -9,6 +9,7 @@ use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 use varve_authz::{Action, Object};
+use varve_controller::TopicKind;
 use varve_groups::{
     ClassicEffect, ClassicGroupError, ClassicGroups, ClassicState, Command, CommittingMember,
     GenerationChange, Groups, JoinGroup, JoinedGroup, MemberIdentity, RequestId, SyncGroup, SyncedGroup,
@@ -23,6 +24,7 @@ use crate::access::RequestContext;
 use crate::broker::Broker;
 use crate::shards::{RETRY_PAUSE, shard_of};
 use crate::shutdown::Shutdown;
+use crate::transactions::{Protocol, TransactionalProducer};
 
 /// The classic groups of a shard, while this node serves it.
 #[derive(Debug)]
@@ -273,7 +275,8 @@ impl Broker {
         if !ctx.is_allowed(Action::Describe, Object::Group(group)).await {
             ctx.authorize_object(Action::Consume, Object::Group(group)).await?;
         }
-        let shard = shard_of(&self.topics.get_or_create_groups_topic().await?, &group_name(group)?);
+        let shard =
+            shard_of(&self.topics.get_or_create_internal(TopicKind::Groups).await?, &group_name(group)?);
         self.groups.leader(self, ctx, &shard).await
     }
 
@@ -382,5 +385,36 @@ impl Broker {
             }
             Err(refused) => Ok(Err(refused)),
         }
+    }
+
+    /// As [`Broker::commit_classic_offsets`], in a producer's transaction. A producer that names neither a member nor a
+    /// generation may commit while the group has members.
+    ///
+    /// # Errors
+    /// As [`Broker::join_classic_group`] and [`Broker::commit_offsets_in_transaction`].
+    pub async fn commit_classic_offsets_in_transaction(
+        &self,
+        ctx: &RequestContext,
+        (producer, protocol): (&TransactionalProducer, Protocol),
+        group: &str,
+        member: &MemberIdentity,
+        generation: i32,
+        offsets: Vec<PartitionOffset>,
+    ) -> Result<Result<Vec<(TopicName, u32, ApiError)>, ClassicGroupError>, ApiError> {
+        let shard = self.classic_shard(ctx, group).await?;
+        let committing = if generation < 0 && member.member.is_empty() {
+            None
+        } else {
+            match shard.check_classic_commit(group, member, generation).await? {
+                Ok(committing) => committing,
+                // The generation is not stored yet, or has ended. Java's producer would take this error as fatal.
+                Err(ClassicGroupError::RebalanceInProgress) => {
+                    return Ok(Err(ClassicGroupError::IllegalGeneration));
+                }
+                Err(refused) => return Ok(Err(refused)),
+            }
+        };
+        let ctx = RequestContext { may_forward: false, ..ctx.clone() };
+        self.commit_offsets_in_transaction(&ctx, producer, protocol, group, committing, offsets).await.map(Ok)
     }
 }

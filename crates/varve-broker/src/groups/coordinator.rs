@@ -6,8 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt;
 use varve_authz::{Action, Object};
-use varve_controller::PARTITIONS_MAX;
+use varve_controller::{PARTITIONS_MAX, TopicKind};
 use varve_groups::{
     CommittedOffset, CommittingMember, ConsumerGroupError, Heartbeat, MEMBER_ID_BYTES_MAX, Member, NewOffset,
     SUBSCRIBED_TOPICS_MAX, Subscription,
@@ -17,18 +18,19 @@ use varve_types::{
     meta,
 };
 
-use super::error::{consumer_group_error, no_leader};
+use super::error::{consumer_group_error, no_leader, offset_pending};
 use super::request::{GroupAnswer, GroupRequest, LeaveOptions};
 use super::shard::Shard;
 use super::types::{MemberAssignment, MemberHeartbeat, NamedPartition, PartitionOffset};
 use crate::access::RequestContext;
 use crate::broker::Broker;
-use crate::error::invalid;
+use crate::error::{invalid, unexpected_answer};
 use crate::forward::BrokerRequest;
 use crate::limits::{CHANGE_TIMEOUT, GROUP_POLL_MAX, GROUP_REBALANCE_TIMEOUT_MIN};
 use crate::local_topics::{Topic, TopicPartition};
 use crate::shards::shard_of;
 use crate::topics::GROUPS_TOPIC;
+use crate::transactions::{Protocol, TransactionalProducer};
 
 impl Broker {
     /// Handles a member's heartbeat. The member joins with epoch 0. The answer comes as soon as the member's partitions
@@ -159,6 +161,35 @@ impl Broker {
         member: Option<CommittingMember>,
         offsets: Vec<PartitionOffset>,
     ) -> Result<Vec<(TopicName, u32, ApiError)>, ApiError> {
+        self.commit(ctx, group, member, offsets, None).await
+    }
+
+    /// Commits offsets in a producer's transaction: they take effect if it commits. Returns those that were refused because
+    /// of their topics, with the reasons. A `member` must own all partitions. `None` is allowed while the group has members.
+    ///
+    /// # Errors
+    /// `PERMISSION_DENIED`; `UNKNOWN_MEMBER`, `STALE_MEMBER_EPOCH`, `QUOTA`, `TRANSACTION_STATE`: the transaction has to be
+    /// aborted; `FENCED`; those of [`Broker::add_to_transaction`].
+    pub async fn commit_offsets_in_transaction(
+        &self,
+        ctx: &RequestContext,
+        producer: &TransactionalProducer,
+        protocol: Protocol,
+        group: &str,
+        member: Option<CommittingMember>,
+        offsets: Vec<PartitionOffset>,
+    ) -> Result<Vec<(TopicName, u32, ApiError)>, ApiError> {
+        self.commit(ctx, group, member, offsets, Some((producer, protocol))).await
+    }
+
+    async fn commit(
+        &self,
+        ctx: &RequestContext,
+        group: &str,
+        member: Option<CommittingMember>,
+        offsets: Vec<PartitionOffset>,
+        producer: Option<(&TransactionalProducer, Protocol)>,
+    ) -> Result<Vec<(TopicName, u32, ApiError)>, ApiError> {
         ctx.authorize_object(Action::Consume, Object::Group(group)).await?;
         let group = group_name(group)?;
         // The errors of refused offsets take much more memory than the request.
@@ -196,7 +227,15 @@ impl Broker {
         if known.is_empty() {
             return Ok(refused);
         }
-        let request = GroupRequest::Commit { member, offsets: known, subject: ctx.subject_name() };
+        let transaction = match producer {
+            // Boxed, so that the futures of other commits stay small.
+            Some((producer, protocol)) => {
+                Some(self.transaction_with_group(ctx, producer, protocol, &group).boxed().await?)
+            }
+            None => None,
+        };
+        let request =
+            GroupRequest::Commit { member, offsets: known, subject: ctx.subject_name(), transaction };
         let GroupAnswer::Done { refused: others } = self.ask_coordinator(ctx, &group, request).await? else {
             return Err(unexpected_answer());
         };
@@ -243,7 +282,7 @@ impl Broker {
         self.ask_existing(ctx, group, GroupRequest::DeleteOffsets { topics }).await.map(drop)
     }
 
-    /// Deletes a group that has no members, with its offsets.
+    /// Deletes a group that has neither members nor offsets in open transactions, with its offsets.
     ///
     /// # Errors
     /// `PERMISSION_DENIED`; `GROUP_NOT_FOUND`; `GROUP_NOT_EMPTY`.
@@ -255,7 +294,7 @@ impl Broker {
     }
 
     /// The committed offsets of these partitions, or of all that the caller may see if none are named. An unknown group
-    /// has none.
+    /// has none. Open transactions are ignored: a consumer needs [`Broker::fetch_stable_offsets`].
     ///
     /// # Errors
     /// `PERMISSION_DENIED`; `NO_LEADER`.
@@ -265,6 +304,31 @@ impl Broker {
         group: &str,
         partitions: &[NamedPartition],
     ) -> Result<Vec<(TopicPartition, CommittedOffset)>, ApiError> {
+        let found = self.read_offsets(ctx, group, partitions, false).await?.into_iter();
+        found.map(|(target, offset)| Ok((target, offset?))).collect()
+    }
+
+    /// As [`Broker::fetch_offsets`], but returns no offset that an open transaction may still replace (KIP-447). Waits for
+    /// such transactions for up to a second. The partitions that still have one then get `OFFSETS_PENDING`.
+    ///
+    /// # Errors
+    /// As [`Broker::fetch_offsets`].
+    pub async fn fetch_stable_offsets(
+        &self,
+        ctx: &RequestContext,
+        group: &str,
+        partitions: &[NamedPartition],
+    ) -> Result<Vec<(TopicPartition, Result<CommittedOffset, ApiError>)>, ApiError> {
+        self.read_offsets(ctx, group, partitions, true).await
+    }
+
+    async fn read_offsets(
+        &self,
+        ctx: &RequestContext,
+        group: &str,
+        partitions: &[NamedPartition],
+        require_stable: bool,
+    ) -> Result<Vec<(TopicPartition, Result<CommittedOffset, ApiError>)>, ApiError> {
         ctx.authorize_object(Action::Describe, Object::Group(group)).await?;
         let topics: BTreeSet<&TopicName> = partitions.iter().map(|partition| &partition.topic).collect();
         for topic in topics {
@@ -279,17 +343,17 @@ impl Broker {
             [] => None,
             named => Some(self.partition_ids(named).await?),
         };
-        let request = GroupRequest::Offsets { partitions: wanted };
-        let mut offsets = match self.ask_coordinator_if_any(ctx, &group_name(group)?, request).await? {
-            None => return Ok(Vec::new()),
-            Some(GroupAnswer::Offsets(offsets)) => offsets,
-            Some(_) => return Err(unexpected_answer()),
-        };
+        let request = GroupRequest::Offsets { partitions: wanted, require_stable };
+        let (mut committed, pending) =
+            match self.ask_coordinator_if_any(ctx, &group_name(group)?, request).await? {
+                None => return Ok(Vec::new()),
+                Some(GroupAnswer::Offsets { committed, pending }) => (committed, pending),
+                Some(_) => return Err(unexpected_answer()),
+            };
         let mut found = Vec::new();
-        for target in self.topic_partitions(offsets.keys().copied().collect()).await? {
-            if let Some(offset) = offsets.remove(&target.id())
-                && (!partitions.is_empty() || ctx.may_see(Object::Topic(target.topic.name.as_str())).await)
-            {
+        for target in self.topic_partitions(committed.keys().chain(&pending).copied().collect()).await? {
+            if !partitions.is_empty() || ctx.may_see(Object::Topic(target.topic.name.as_str())).await {
+                let offset = committed.remove(&target.id()).ok_or_else(|| offset_pending(group, &target));
                 found.push((target, offset));
             }
         }
@@ -317,7 +381,7 @@ impl Broker {
         group: &Arc<str>,
         request: GroupRequest,
     ) -> Result<GroupAnswer, ApiError> {
-        let topic = self.topics.get_or_create_groups_topic().await?;
+        let topic = self.topics.get_or_create_internal(TopicKind::Groups).await?;
         self.ask_shard(ctx, shard_of(&topic, group), group, request).await
     }
 
@@ -328,11 +392,7 @@ impl Broker {
         group: &Arc<str>,
         request: GroupRequest,
     ) -> Result<Option<GroupAnswer>, ApiError> {
-        let topic = match self.topics.get_any(GROUPS_TOPIC).await {
-            Ok(topic) => topic,
-            Err(error) if error.reason == Reason::TopicNotFound => return Ok(None),
-            Err(error) => return Err(error),
-        };
+        let Some(topic) = self.topics.get_internal(TopicKind::Groups).await? else { return Ok(None) };
         self.ask_shard(ctx, shard_of(&topic, group), group, request).await.map(Some)
     }
 
@@ -363,7 +423,7 @@ impl Broker {
             GroupRequest::Heartbeat { .. } => GROUP_POLL_MAX + CHANGE_TIMEOUT,
             _ => CHANGE_TIMEOUT,
         };
-        let request = BrokerRequest::Group { shard, group: Arc::clone(group), request };
+        let request: BrokerRequest<_> = BrokerRequest::Group { shard, group: Arc::clone(group), request };
         self.forwarder.change_within(time_max, node, &request).await
     }
 
@@ -450,8 +510,4 @@ fn member_id(id: &str) -> Result<Arc<str>, ApiError> {
         return Err(invalid("member_id", format!("an id has at most {MEMBER_ID_BYTES_MAX} bytes")));
     }
     Ok(id.into())
-}
-
-pub(super) fn unexpected_answer() -> ApiError {
-    ApiError::new(Reason::Internal, "the coordinator of the consumer group gave an unexpected answer")
 }

@@ -11,11 +11,12 @@ use varve_groups::{
 };
 use varve_types::{ApiError, Offset, PartitionId, Timestamp};
 
-use super::coordinator::{group_name, sort_partitions, unexpected_answer};
+use super::coordinator::{group_name, sort_partitions};
 use super::request::{GroupAnswer, GroupRequest, GroupSummary};
 use super::types::{GroupState, protocol_type};
 use crate::access::RequestContext;
 use crate::broker::Broker;
+use crate::error::unexpected_answer;
 use crate::local_topics::{Replica, TopicPartition};
 use crate::topics::GROUPS_TOPIC;
 

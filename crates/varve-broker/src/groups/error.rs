@@ -5,6 +5,7 @@ use varve_types::{ApiError, Reason, meta};
 
 use super::state::ShardState;
 use crate::error::quota;
+use crate::local_topics::TopicPartition;
 use crate::shards::no_shard_leader;
 
 /// A request that a group refused.
@@ -19,11 +20,22 @@ pub(super) fn consumer_group_error(group: &str, error: ConsumerGroupError) -> Ap
         | ConsumerGroupError::Superseded
         | ConsumerGroupError::StaleAssignment => api(Reason::StaleMemberEpoch),
         ConsumerGroupError::InstanceReplaced { .. } => api(Reason::MemberReplaced),
-        ConsumerGroupError::NotEmpty { .. } | ConsumerGroupError::OtherProtocol { .. } => {
-            api(Reason::GroupNotEmpty)
-        }
+        ConsumerGroupError::NotEmpty { .. }
+        | ConsumerGroupError::OtherProtocol { .. }
+        | ConsumerGroupError::InTransaction => api(Reason::GroupNotEmpty),
+        ConsumerGroupError::ProducerFenced { .. } => api(Reason::Fenced),
+        ConsumerGroupError::TransactionEnded { .. } => api(Reason::TransactionState),
         ConsumerGroupError::LimitReached { .. } => quota("consumer-groups", message),
     }
+}
+
+/// An offset that an open transaction may still replace.
+pub(super) fn offset_pending(group: &str, target: &TopicPartition) -> ApiError {
+    let message = format!(
+        "consumer group {group:?}: an open transaction may still change the offset of topic {} partition {}: try again",
+        target.topic.name, target.partition
+    );
+    ApiError::new(Reason::OffsetsPending, message).with(meta::GROUP, group)
 }
 
 /// A request whose shard has no leader.

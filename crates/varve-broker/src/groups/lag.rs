@@ -30,8 +30,8 @@ pub struct PartitionLag {
     pub log_start_offset: Offset,
     /// The offset after the last committed record.
     pub high_watermark: Offset,
-    /// Records that the group has not committed yet, including those that compaction has removed since; `None` without
-    /// a committed offset.
+    /// Records that the group has not committed yet, including those that compaction has removed since, up to the first
+    /// open transaction and without the markers at the end of the log. `None` without a committed offset.
     pub records: Option<u64>,
     /// How long the first of them has waited, in milliseconds; `None` without a committed offset.
     pub time_ms: Option<u64>,
@@ -42,6 +42,8 @@ pub struct PartitionLag {
 pub(crate) struct Position {
     pub(super) log_start_offset: Offset,
     pub(super) high_watermark: Offset,
+    /// The lag counts up to here, see [`Partition::records_end`].
+    pub(super) records_end: Offset,
     /// When the first record from the offset on was appended; `None` if there is none, or no committed offset.
     pub(super) next_appended: Option<Timestamp>,
 }
@@ -49,14 +51,16 @@ pub(crate) struct Position {
 impl Position {
     /// The offset of the first record that a group has not committed yet; `None` if there is none.
     pub(super) fn next_record(&self, committed: Offset) -> Option<Offset> {
-        Some(committed.max(self.log_start_offset)).filter(|next| *next < self.high_watermark)
+        Some(committed.max(self.log_start_offset)).filter(|next| *next < self.records_end)
     }
 }
 
 /// Compares a committed offset with the log of this node's replica.
 pub(crate) async fn position(replica: &Partition, committed: Option<Offset>) -> Position {
+    // In this order, so that it does not exceed the high watermark.
+    let records_end = replica.records_end();
     let Progress { log_start_offset, high_watermark, .. } = replica.progress();
-    let ends = Position { log_start_offset, high_watermark, next_appended: None };
+    let ends = Position { log_start_offset, high_watermark, records_end, next_appended: None };
     match committed.and_then(|committed| ends.next_record(committed)) {
         Some(next) => Position { next_appended: append_time(replica, next).await, ..ends },
         None => ends,
@@ -65,14 +69,14 @@ pub(crate) async fn position(replica: &Partition, committed: Option<Offset>) -> 
 
 impl PartitionLag {
     pub(super) fn new(position: &Position, committed: Option<Offset>, now: Timestamp) -> Self {
-        let Position { log_start_offset, high_watermark, next_appended } = *position;
+        let Position { log_start_offset, high_watermark, records_end, next_appended } = *position;
         let next = committed.map(|committed| committed.max(log_start_offset));
         let waited =
             |since: Timestamp| u64::try_from(now.get().saturating_sub(since.get())).unwrap_or_default();
         Self {
             log_start_offset,
             high_watermark,
-            records: next.map(|next| high_watermark.distance_from(next).unwrap_or_default()),
+            records: next.map(|next| records_end.distance_from(next).unwrap_or_default()),
             time_ms: next.map(|_| next_appended.map_or(0, waited)),
         }
     }
@@ -164,7 +168,8 @@ mod tests {
     fn lag(committed: Option<u64>, next_appended: Option<i64>) -> (Option<u64>, Option<u64>) {
         let position = Position {
             log_start_offset: Offset::new(10),
-            high_watermark: Offset::new(20),
+            high_watermark: Offset::new(21),
+            records_end: Offset::new(20),
             next_appended: next_appended.map(Timestamp::new),
         };
         let lag = PartitionLag::new(&position, committed.map(Offset::new), Timestamp::new(1_000));
@@ -176,6 +181,7 @@ mod tests {
         assert_eq!(lag(Some(15), Some(400)), (Some(5), Some(600)));
         assert_eq!(lag(Some(3), Some(400)), (Some(10), Some(600)));
         assert_eq!(lag(Some(20), None), (Some(0), Some(0)));
+        assert_eq!(lag(Some(21), None), (Some(0), Some(0)), "the consumer has passed a marker");
         assert_eq!(lag(None, None), (None, None));
         assert_eq!(lag(Some(15), Some(2_000)), (Some(5), Some(0)), "the clock was set back");
     }

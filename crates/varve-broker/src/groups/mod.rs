@@ -3,7 +3,7 @@
 //! Groups use the sharded coordinator (`crate::shards`), with their names as keys, and the internal topic
 //! [`varve_controller::Topic::GROUPS`]. `state` is the state machine of a shard, and `shard` serves it on its leader.
 //! Every node accepts requests for every group and forwards them, except those of Kafka's classic protocol (`classic`):
-//! its clients connect to the coordinator.
+//! its clients connect to the coordinator. `transactions` connects the shards with the coordinator of transactions.
 
 mod classic;
 mod coordinator;
@@ -19,6 +19,7 @@ mod shard;
 mod state;
 #[cfg(test)]
 mod tests;
+mod transactions;
 mod types;
 
 pub use describe::{CommittedPosition, GroupDescription, GroupMember};

@@ -1,10 +1,12 @@
 //! The requests that the leader of a shard serves, in the form in which nodes forward them to each other.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use varve_groups::{ClassicState, CommittedOffset, CommittingMember, Group, Heartbeat, NewOffset};
+use varve_groups::{
+    ClassicState, CommittedOffset, CommittingMember, Group, Heartbeat, NewOffset, Transaction,
+};
 use varve_types::{ApiError, PartitionId};
 
 use super::types::GroupState;
@@ -18,16 +20,22 @@ pub(crate) enum GroupRequest {
     Heartbeat { id: u64, heartbeat: Arc<Heartbeat>, wait_ms: u64 },
     /// Remove a member. The answer is [`GroupAnswer::Done`].
     Leave { member: Arc<str>, options: LeaveOptions },
-    /// Store offsets. The answer is [`GroupAnswer::Done`].
-    Commit { member: Option<CommittingMember>, offsets: Vec<NewOffset>, subject: Option<Arc<str>> },
+    /// Store offsets, at once or when a transaction commits. The answer is [`GroupAnswer::Done`].
+    Commit {
+        member: Option<CommittingMember>,
+        offsets: Vec<NewOffset>,
+        subject: Option<Arc<str>>,
+        transaction: Option<Transaction>,
+    },
     /// Store offsets for the partitions that have none. The answer is [`GroupAnswer::Done`].
     RestoreOffsets { offsets: Vec<NewOffset> },
     /// Delete the offsets of partitions, which are listed by topic. The answer is [`GroupAnswer::Done`].
     DeleteOffsets { topics: BTreeMap<Arc<str>, Vec<PartitionId>> },
     /// Delete the group. The answer is [`GroupAnswer::Done`].
     Delete,
-    /// Read the offsets of these partitions, or all. The answer is [`GroupAnswer::Offsets`].
-    Offsets { partitions: Option<Vec<PartitionId>> },
+    /// Read the offsets of these partitions, or all. With `require_stable`, wait briefly for the transactions that may
+    /// replace them. The answer is [`GroupAnswer::Offsets`].
+    Offsets { partitions: Option<Vec<PartitionId>>, require_stable: bool },
     /// Describe the group. The answer is [`GroupAnswer::Group`].
     Describe,
     /// List the groups of the shard. The answer is [`GroupAnswer::Groups`].
@@ -56,8 +64,11 @@ pub(crate) enum GroupAnswer {
     Done {
         refused: Vec<(PartitionId, ApiError)>,
     },
-    /// The offsets that are committed.
-    Offsets(BTreeMap<PartitionId, CommittedOffset>),
+    /// The offsets that are committed. With `require_stable`, the partitions that are still `pending` have none.
+    Offsets {
+        committed: BTreeMap<PartitionId, CommittedOffset>,
+        pending: BTreeSet<PartitionId>,
+    },
     /// The group, with its state in the classic protocol. `None` if it does not exist.
     Group(Option<(Group, ClassicState)>),
     Groups(Vec<GroupSummary>),

@@ -6,7 +6,7 @@
 
 use std::borrow::Cow;
 use std::cell::LazyCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -47,6 +47,13 @@ pub(super) const CLEANUP_INTERVAL: Duration = Duration::from_secs(60);
 /// member that reads an idle topic must not lose them while it restarts.
 const UNREAD_MS_MIN: i64 = 24 * 3_600_000;
 
+/// How long a read of stable offsets waits for open transactions. The pauses of clients after an error cost more.
+const STABLE_WAIT: Duration = Duration::from_secs(1);
+
+/// How long a shard remembers the end of a producer's last transaction, in milliseconds. A commit that is later opens the
+/// transaction again, until the sweep for hanging transactions aborts it.
+const ENDED_TRANSACTION_MS: i64 = 3_600_000;
+
 /// The settings of the shards, and the parts of the node that they use.
 #[derive(Clone, Debug)]
 pub(crate) struct ShardContext {
@@ -70,6 +77,8 @@ pub(crate) struct Shard {
     pub(super) classic: Mutex<Option<ClassicCoordinator>>,
     /// Wakes the shard's task: a group needs an assignment, or a deadline is earlier than before.
     pub(super) changed: Notify,
+    /// Wakes the reads of stable offsets after a marker.
+    pub(super) transaction_ended: Notify,
 }
 
 impl ShardService for Shard {
@@ -128,7 +137,14 @@ impl ShardService for Shard {
 
 impl Shard {
     pub(crate) fn new(context: ShardContext, log: ShardLog<ShardState>) -> Self {
-        Self { context, log, sessions: Mutex::default(), classic: Mutex::default(), changed: Notify::new() }
+        Self {
+            context,
+            log,
+            sessions: Mutex::default(),
+            classic: Mutex::default(),
+            changed: Notify::new(),
+            transaction_ended: Notify::new(),
+        }
     }
 
     /// A copy of each group; none if another node leads the shard.
@@ -279,7 +295,8 @@ impl Shard {
         true
     }
 
-    /// Deletes groups and offsets that were not used for a long time, and the offsets of deleted topics.
+    /// Deletes groups and offsets that were not used for a long time, the offsets of deleted topics, and transactions that
+    /// have ended long ago.
     pub(super) async fn clean_up(&self, term: Term) {
         self.add_missing_sessions();
         let state = self.log.state();
@@ -287,6 +304,10 @@ impl Shard {
         let partitions = state.deleted_partitions(|partition| metadata.no_longer_exists(partition));
         if !partitions.is_empty() {
             drop(self.log.propose(term, Command::ForgetPartitions { partitions }).await);
+        }
+        let long_ago = Timestamp::new(self.now().get().saturating_sub(ENDED_TRANSACTION_MS));
+        if state.has_transactions_ended_before(long_ago) {
+            drop(self.log.propose(term, Command::ForgetTransactions { before: long_ago }).await);
         }
         let retention_ms = i64::try_from(self.context.retention.as_millis()).unwrap_or(i64::MAX);
         let now = self.context.peers.retention_time(self.context.retention);
@@ -331,10 +352,11 @@ impl Shard {
         let mut commands = Vec::new();
         for (name, group) in state.iter().filter(|(_, group)| group.member_count() > 0) {
             let read = LazyCell::new(|| group.read_topics());
+            let pending = group.pending_partitions();
             let mut topics = BTreeMap::<Arc<str>, Vec<PartitionId>>::new();
             for (id, _) in group.offsets().iter().filter(|(_, offset)| offset.committed_at < before) {
                 let Some((topic, _)) = metadata.partition_name(*id) else { continue };
-                if read.contains(topic) {
+                if read.contains(topic) || pending.contains(id) {
                     continue;
                 }
                 let offset = (Arc::clone(name), *id);
@@ -367,16 +389,9 @@ impl Shard {
                 let wait = Duration::from_millis(wait_ms).min(GROUP_POLL_MAX);
                 self.heartbeat(term, id, &heartbeat, wait).await.map(GroupAnswer::Member)
             }
-            GroupRequest::Offsets { partitions } => {
+            GroupRequest::Offsets { partitions, require_stable } => {
                 self.log.barrier().await?;
-                let state = self.log.state();
-                let Some(group) = state.get(group) else { return Ok(GroupAnswer::Offsets(BTreeMap::new())) };
-                let wanted = match partitions {
-                    None => return Ok(GroupAnswer::Offsets(group.offsets().clone())),
-                    Some(wanted) => wanted.into_iter(),
-                };
-                let found = wanted.filter_map(|id| Some((id, group.offsets().get(&id)?.clone())));
-                Ok(GroupAnswer::Offsets(found.collect()))
+                Ok(self.read_offsets(group, partitions, require_stable).await)
             }
             GroupRequest::Describe => {
                 self.log.barrier().await?;
@@ -402,13 +417,24 @@ impl Shard {
                 left.await.unwrap_or_else(|_| Err(no_leader()))?;
                 Ok(GroupAnswer::Done { refused: Vec::new() })
             }
-            GroupRequest::Commit { member, offsets, subject } => {
-                if member.is_none() {
+            GroupRequest::Commit { member, offsets, subject, transaction } => {
+                if member.is_none() && transaction.is_none() {
                     self.check_no_classic_members(group)?;
                 }
                 self.context.metrics.count_commit();
-                let command =
-                    Command::Commit { group: Arc::clone(group), member, offsets, subject, now: self.now() };
+                let name = Arc::clone(group);
+                let now = self.now();
+                let command = match transaction {
+                    None => Command::Commit { group: name, member, offsets, subject, now },
+                    Some(transaction) => Command::CommitInTransaction {
+                        group: name,
+                        transaction,
+                        member,
+                        offsets,
+                        subject,
+                        now,
+                    },
+                };
                 let refused = self.change(term, group, command).await?.refused.into_iter();
                 let refused = refused.map(|(id, error)| (id, consumer_group_error(group, error))).collect();
                 Ok(GroupAnswer::Done { refused })
@@ -427,6 +453,40 @@ impl Shard {
                 self.check_no_classic_members(group)?;
                 self.change(term, group, Command::DeleteGroup { group: Arc::clone(group) }).await?;
                 Ok(GroupAnswer::Done { refused: Vec::new() })
+            }
+        }
+    }
+
+    /// Answers [`GroupRequest::Offsets`]. Each offset is read as soon as it is stable: with overlapping transactions, there
+    /// may be no moment at which all are.
+    async fn read_offsets(
+        &self,
+        name: &str,
+        mut wanted: Option<Vec<PartitionId>>,
+        require_stable: bool,
+    ) -> GroupAnswer {
+        let deadline = Instant::now() + STABLE_WAIT;
+        let mut committed = BTreeMap::new();
+        loop {
+            // Before the read, so that a marker after it is noticed.
+            let transaction_ended = self.transaction_ended.notified();
+            let group = self.log.state().get(name).cloned().unwrap_or_default();
+            let mut pending = if require_stable { group.pending_partitions() } else { BTreeSet::new() };
+            let partitions: BTreeSet<PartitionId> = match wanted {
+                Some(wanted) => wanted.into_iter().collect(),
+                None => group.offsets().keys().chain(&pending).copied().collect(),
+            };
+            pending.retain(|id| partitions.contains(id));
+            let stable = partitions.difference(&pending);
+            committed.extend(stable.filter_map(|id| Some((*id, group.offsets().get(id)?.clone()))));
+            if pending.is_empty() || Instant::now() >= deadline {
+                return GroupAnswer::Offsets { committed, pending };
+            }
+            wanted = Some(pending.into_iter().collect());
+            tokio::select! {
+                biased;
+                () = transaction_ended => {}
+                () = sleep_until(deadline) => {}
             }
         }
     }

@@ -8,10 +8,15 @@ use futures::poll;
 use tokio::time::timeout;
 use varve_controller::PARTITIONS_MAX;
 use varve_groups::{
-    Command, CommittingMember, Heartbeat, MEMBER_ID_BYTES_MAX, NewOffset, SUBSCRIBED_TOPICS_MAX, Subscription,
+    Command, CommittingMember, Heartbeat, MEMBER_ID_BYTES_MAX, NewOffset, SUBSCRIBED_TOPICS_MAX,
+    Subscription, Transaction,
 };
-use varve_types::{ApiError, NodeId, Offset, PartitionId, Reason, Timestamp, TopicName, meta};
+use varve_types::{
+    ApiError, Marker, NodeId, Offset, PartitionId, ProducerEpoch, ProducerId, Reason, Timestamp, TopicName,
+    TransactionNumber, TransactionOutcome, meta,
+};
 
+use super::request::GroupRequest;
 use super::shard::{CLEANUP_INTERVAL, Shard};
 use super::{
     ClassicGroupError, ClassicState, GroupState, JoinGroup, JoinedGroup, LeaveOptions, MemberHeartbeat,
@@ -183,6 +188,43 @@ async fn commit(
 async fn committed(broker: &Broker) -> Option<u64> {
     let offsets = within(broker.fetch_offsets(&anyone(), GROUP, &[])).await.unwrap();
     offsets.first().map(|(_, committed)| committed.offset.get())
+}
+
+#[tokio::test]
+async fn stable_offset_is_pending_until_the_marker() {
+    let cluster = TestCluster::start(1).await;
+    cluster.create_topic(ORDERS, 1).await;
+    let broker = cluster.coordinator(GROUP).await;
+    assert_eq!(commit(&broker, dynamic(""), -1, 3).await, Ok(()));
+    let shard = shard_of(&broker.topics.known(GROUPS_TOPIC).unwrap(), GROUP);
+    let partition = broker.topics.known(ORDERS).unwrap().partition(0).unwrap().id();
+    let producer = ProducerId::new(1);
+    let epoch = ProducerEpoch::new(0);
+    let number = TransactionNumber::new(1);
+    let transaction = Transaction { producer, epoch, number };
+    let offsets =
+        vec![NewOffset { partition, offset: Offset::new(7), leader_epoch: -1, metadata: "".into() }];
+    let request =
+        GroupRequest::Commit { member: None, offsets, subject: None, transaction: Some(transaction) };
+    let group = Arc::from(GROUP);
+    within(broker.serve_group(&shard, &group, request.clone())).await.unwrap();
+    let stable = async || {
+        let (_, offset) = within(broker.fetch_stable_offsets(&anyone(), GROUP, &[])).await.unwrap().remove(0);
+        offset.map(|committed| committed.offset.get()).map_err(|error| error.reason)
+    };
+    assert_eq!(stable().await, Err(Reason::OffsetsPending));
+    assert_eq!(committed(&broker).await, Some(3));
+    assert_eq!(broker.open_group_transactions()[0].1, transaction);
+
+    let marker = Marker { producer, epoch, number, outcome: TransactionOutcome::Commit };
+    within(broker.write_group_marker(&shard, marker)).await.unwrap();
+    assert_eq!(stable().await, Ok(7));
+    assert!(broker.open_group_transactions().is_empty());
+
+    let late = within(broker.serve_group(&shard, &group, request)).await;
+    assert_eq!(late.unwrap_err().reason, Reason::TransactionState);
+    within(broker.abort_group_transaction(&shard, transaction)).await.unwrap();
+    assert_eq!(stable().await, Ok(7));
 }
 
 #[tokio::test]
@@ -767,8 +809,11 @@ async fn groups_are_not_listed_while_a_shard_has_no_leader() {
     for name in ["node-2", "node-3"] {
         within(broker.topics.change_metadata(register(name))).await.unwrap();
     }
-    let create =
-        varve_controller::Command::CreateGroupsTopic { created_ms: Timestamp::default(), alive: Vec::new() };
+    let create = varve_controller::Command::CreateInternalTopic {
+        kind: varve_controller::TopicKind::Groups,
+        created_ms: Timestamp::default(),
+        alive: Vec::new(),
+    };
     within(broker.topics.change_metadata(create)).await.unwrap();
     let votes =
         async || broker.topics.known(GROUPS_TOPIC)?.partition(0).ok()?.replica().votes().then_some(());

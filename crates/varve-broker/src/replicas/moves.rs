@@ -1,5 +1,5 @@
-//! Moves the files of the partitions that this node leads: old records to the cluster's store, and restored ones out of
-//! their backup.
+//! Moves the files of the partitions that this node leads: old records to the cluster's store, restored ones out of
+//! their backup, and those among many aborted transactions to the archive.
 //!
 //! This module only decides what runs when. [`Partition::move_file`] decides whether a file is due, and moves it.
 
@@ -13,7 +13,7 @@ use varve_replica::{ArchiveWorkError, Partition, PlacePolicy};
 use varve_types::PartitionId;
 
 use crate::cluster::ClusterView;
-use crate::local_topics::{LocalTopics, PublishedTopics, Replica, Topic, TopicPartition};
+use crate::local_topics::{LocalTopics, PublishedTopics, Replica, Topic, TopicMap, TopicPartition};
 use crate::stores::NodeStores;
 
 /// Longest time between two searches for files that are due.
@@ -36,7 +36,7 @@ pub(crate) async fn move_files(view: ClusterView, topics: LocalTopics, stores: N
         retries: BTreeMap::new(),
         failures: LogLimiter::with_interval(FAILURE_LOG_INTERVAL),
     };
-    tokio::join!(mover(Lane::ClusterStore).run(), mover(Lane::Restore).run());
+    tokio::join!(mover(Lane::ClusterStore).run(), mover(Lane::Disks).run());
 }
 
 /// A request to a dead store takes a minute. With separate lanes, the cluster's store cannot delay a restore.
@@ -44,8 +44,8 @@ pub(crate) async fn move_files(view: ClusterView, topics: LocalTopics, stores: N
 enum Lane {
     /// Partitions whose moves can need the cluster's store.
     ClusterStore,
-    /// Partitions that only copy files from a backup to the disks.
-    Restore,
+    /// Partitions that only move files to the disks: from a backup, or from a tail with many aborted transactions.
+    Disks,
 }
 
 struct Mover<'a> {
@@ -70,7 +70,8 @@ impl Mover<'_> {
         let view = self.view;
         let has_such_topic = |published: &PublishedTopics| {
             let has_store = view.state().store().is_some();
-            published.topics.values().any(|topic| may_move_files(topic, has_store))
+            has_transactions(&published.topics)
+                || published.topics.values().any(|topic| may_move_files(topic, has_store))
         };
         loop {
             while self.round().await {}
@@ -90,6 +91,12 @@ impl Mover<'_> {
         // Only the ids are kept, so that a long round does not keep closed replicas in memory.
         let mut ids: Vec<PartitionId> =
             topics.flat_map(|topic| topic.definition.partitions.iter().copied()).collect();
+        if has_transactions(&all) {
+            let replicas = all.values().flat_map(|topic| topic.replicas());
+            ids.extend(replicas.filter_map(|(_, id, replica)| {
+                matches!(replica, Replica::Open(replica) if replica.has_many_aborts()).then_some(id)
+            }));
+        }
         drop(all);
         ids.extend(self.retries.keys());
         ids.sort_unstable();
@@ -115,7 +122,7 @@ impl Mover<'_> {
         let lane = match target.topic.settings.place_policy() {
             PlacePolicy::Remote { .. } => Lane::ClusterStore,
             PlacePolicy::Local if archive.remote_bytes > 0 => Lane::ClusterStore,
-            _ if archive.restoring_bytes > 0 => Lane::Restore,
+            _ if archive.restoring_bytes > 0 || replica.has_many_aborts() => Lane::Disks,
             _ => return None,
         };
         (lane == self.lane).then_some((target, replica))
@@ -126,7 +133,8 @@ impl Mover<'_> {
         let settings = target.topic.settings;
         let policy = settings.place_policy();
         // No file is built for a store that is down.
-        let lacks_store = settings.remote_storage && self.stores.is_up() == Some(false);
+        let lacks_store =
+            settings.remote_storage && self.stores.is_up() == Some(false) && !replica.has_many_aborts();
         if lacks_store || self.retries.get(&target.id()).is_some_and(|retry| Instant::now() < retry.at) {
             return false;
         }
@@ -160,7 +168,10 @@ impl Mover<'_> {
         self.retries.insert(target.id(), Retry { at: Instant::now() + pause, pause });
         let description = match self.lane {
             Lane::ClusterStore => format!("cannot move the records of {target}: {error}"),
-            Lane::Restore => format!("cannot copy the records of {target} from their backup: {error}"),
+            Lane::Disks if target.topic.definition.backup_store().is_none() => {
+                format!("cannot move the records of {target} to its archive: {error}")
+            }
+            Lane::Disks => format!("cannot copy the records of {target} from their backup: {error}"),
         };
         if let Some(skipped) = self.failures.record() {
             tracing::warn!(skipped, "{description}");
@@ -173,6 +184,10 @@ impl Mover<'_> {
             self.stores.set_failed_move(id, None);
         }
     }
+}
+
+fn has_transactions(topics: &TopicMap) -> bool {
+    topics.contains_key(varve_controller::Topic::TRANSACTIONS)
 }
 
 /// Whether a topic can have files that are not where they belong. A compacted topic can have files in the cluster's

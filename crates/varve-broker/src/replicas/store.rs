@@ -36,6 +36,8 @@ pub(crate) struct ReplicaStore {
     pub(crate) stores: NodeStores,
     /// Opens the partitions of [`TopicKind::Groups`].
     pub(crate) group_shards: ShardOpener,
+    /// Opens the partitions of [`TopicKind::Transactions`].
+    pub(crate) transaction_shards: ShardOpener,
 }
 
 /// Opens shards: partitions whose entries are the commands of a state machine that a higher layer defines.
@@ -158,17 +160,19 @@ impl ReplicaStore {
             min_leader_term,
             sole_voter,
         };
-        match kind {
+        let opener = match kind {
             TopicKind::Records => {
                 let Self { env, storage, peers, .. } = self;
-                Ok((Partition::join(env, storage, id, peers, settings.partition(), &group).await?, None))
+                return Ok((
+                    Partition::join(env, storage, id, peers, settings.partition(), &group).await?,
+                    None,
+                ));
             }
-            TopicKind::Groups => {
-                let opener = &self.group_shards;
-                let (partition, log) = (opener.join)(self, id, &group, opener.settings.clone()).await?;
-                Ok((partition, Some(log)))
-            }
-        }
+            TopicKind::Groups => &self.group_shards,
+            TopicKind::Transactions => &self.transaction_shards,
+        };
+        let (partition, log) = (opener.join)(self, id, &group, opener.settings.clone()).await?;
+        Ok((partition, Some(log)))
     }
 
     /// Quarantines the replica of the former group of a partition that starts again without records, and deletes its

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use futures::FutureExt;
 use tokio::time::timeout;
 use varve_authz::Action;
-use varve_controller::{Command, MetadataError, Response, SettingsChange, TopicSettings};
+use varve_controller::{Command, MetadataError, Response, SettingsChange, TopicKind, TopicSettings};
 use varve_replica::{ArchiveStatus, SharedRead};
 use varve_types::{ApiError, NodeId, PartitionId, Reason, Timestamp, TopicId, TopicName, meta};
 
@@ -29,6 +29,9 @@ use crate::shutdown::Shutdown;
 
 /// The name of the topic that holds the consumer groups.
 pub(crate) const GROUPS_TOPIC: &str = varve_controller::Topic::GROUPS;
+
+/// The name of the topic that holds the transactional ids.
+pub(crate) const TRANSACTIONS_TOPIC: &str = varve_controller::Topic::TRANSACTIONS;
 
 /// The topics as this node knows them. A clone is another handle.
 #[derive(Clone, Debug)]
@@ -229,14 +232,23 @@ impl Topics {
         Ok(topic)
     }
 
-    /// The topic that holds the consumer groups. It is created if it is missing.
-    pub(crate) async fn get_or_create_groups_topic(&self) -> Result<Arc<Topic>, ApiError> {
-        if let Some(topic) = self.known(GROUPS_TOPIC) {
+    /// An internal topic; `None` if the cluster has not needed it yet.
+    pub(crate) async fn get_internal(&self, kind: TopicKind) -> Result<Option<Arc<Topic>>, ApiError> {
+        match self.get_any(kind.internal_name()).await {
+            Err(error) if error.reason == Reason::TopicNotFound => Ok(None),
+            found => found.map(Some),
+        }
+    }
+
+    /// An internal topic. It is created if it is missing.
+    pub(crate) async fn get_or_create_internal(&self, kind: TopicKind) -> Result<Arc<Topic>, ApiError> {
+        if let Some(topic) = self.known(kind.internal_name()) {
             return Ok(topic);
         }
         let alive = self.preferred_nodes();
-        self.change_metadata(Command::CreateGroupsTopic { created_ms: Timestamp::default(), alive }).await?;
-        self.get_any(GROUPS_TOPIC).await
+        self.change_metadata(Command::CreateInternalTopic { kind, created_ms: Timestamp::default(), alive })
+            .await?;
+        self.get_any(kind.internal_name()).await
     }
 
     /// The nodes that new replicas should be on.

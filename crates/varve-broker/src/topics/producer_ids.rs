@@ -9,7 +9,7 @@ use varve_types::{ApiError, PRODUCER_NAME_BYTES_MAX, ProducerEpoch, ProducerId};
 
 use crate::access::RequestContext;
 use crate::cluster::ClusterView;
-use crate::error::{command_error, invalid, metadata_error, timed_out, unexpected_response};
+use crate::error::{command_error, invalid, metadata_error, timed_out, unexpected_answer};
 use crate::limits::CHANGE_TIMEOUT;
 
 /// Assigns ids and epochs to producers. Those of named producers are in the metadata. The others come from a block of
@@ -51,6 +51,14 @@ impl ProducerIds {
         in_time.unwrap_or_else(|_| Err(timed_out("the metadata", CHANGE_TIMEOUT)))
     }
 
+    /// An id that no producer has had.
+    ///
+    /// # Errors
+    /// If the metadata cannot be changed.
+    pub(crate) async fn fresh_id(&self) -> Result<ProducerId, ApiError> {
+        Ok(Box::pin(self.init(&RequestContext::INTERNAL, "", "")).await?.id)
+    }
+
     async fn named_producer(
         &self,
         ctx: &RequestContext,
@@ -61,7 +69,7 @@ impl ProducerIds {
             Command::InitProducer { name: name.to_owned(), owner: ctx.producer_owner(owner).await? };
         match self.view.metadata.propose(command).await.map_err(command_error)? {
             Ok(Response::Producer(identity)) => Ok(identity),
-            Ok(_) => Err(unexpected_response()),
+            Ok(_) => Err(unexpected_answer()),
             Err(MetadataError::ProducerOwned { .. }) => Err(ctx.not_the_owner(name)),
             Err(error) => Err(metadata_error(error)),
         }
@@ -83,7 +91,7 @@ impl ProducerIds {
         let command = Command::AllocateProducerIds { count: PRODUCER_IDS_BLOCK };
         let response = self.view.metadata.propose(command).await.map_err(command_error)?;
         let Response::ProducerIds(first) = response.map_err(metadata_error)? else {
-            return Err(unexpected_response());
+            return Err(unexpected_answer());
         };
         let first = first.get();
         let rest = first + 1..first + i64::from(PRODUCER_IDS_BLOCK);

@@ -116,7 +116,7 @@ pub struct RestoredBackup {
     pub groups: u64,
     /// The number of restored users.
     pub users: u64,
-    /// What the caller should know, such as records that retention will delete.
+    /// Warnings for the operator, such as records that retention will delete.
     pub warnings: Vec<String>,
 }
 
@@ -144,7 +144,7 @@ pub struct BranchedTopic {
     pub topic: Topic,
     /// The size of the files that it shares with its source.
     pub shared_bytes: u64,
-    /// What the caller should know, such as records that retention will delete.
+    /// Warnings for the operator, such as records that retention will delete.
     pub warnings: Vec<String>,
 }
 
@@ -217,6 +217,7 @@ impl RestoreOptions {
     }
 
     /// How long the topics retain records after they were first appended. 0 retains everything.
+    /// In a restore of a whole backup, it only lengthens retentions.
     pub fn retention_time(mut self, time: Duration) -> Self {
         self.0.retention_ms = Some(ms_rounded_up(time));
         self

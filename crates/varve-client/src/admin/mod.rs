@@ -1,4 +1,4 @@
-//! Administration of topics, consumer groups, users, servers and backups. Start at [`Client::admin`].
+//! Administration of topics, consumer groups, transactions, users, servers and backups. Start at [`Client::admin`].
 //!
 //! Each call is retried as `docs/errors.md` allows.
 //!
@@ -23,6 +23,7 @@ mod reset;
 mod servers;
 mod topic_options;
 mod topics;
+mod transactions;
 mod users;
 
 pub use access::AccessDecision;
@@ -35,6 +36,7 @@ pub use reset::{OffsetChange, ResetError};
 pub use servers::{ClusterHealth, Server, ServerState};
 pub use topic_options::{CleanupPolicy, TopicOptions, TopicSetting, TopicSettings};
 pub use topics::{Partition, PartitionArchive, Topic, TopicOrigin, TopicSummary};
+pub use transactions::{TransactionDescription, TransactionState};
 pub use users::User;
 
 use std::fmt;

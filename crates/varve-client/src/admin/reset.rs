@@ -117,13 +117,14 @@ impl Admin<'_> {
         let Range { start, end } = offsets.await?;
         Ok(match to {
             ReadFrom::Start => start,
-            ReadFrom::End => end,
-            ReadFrom::Last(records) => Offset::new(end.get().saturating_sub(records)).max(start),
             ReadFrom::Offset(offset) if (start..=end).contains(&offset) => offset,
             ReadFrom::Offset(offset) => {
                 return Err(ResetError::NoOffset { topic: topic.clone(), partition, offset, start, end });
             }
-            ReadFrom::Time(_) => self.client.find_offset(topic.as_str(), partition, to).await?,
+            // Not the high watermark: the group would skip the records of open transactions.
+            ReadFrom::End | ReadFrom::Last(_) | ReadFrom::Time(_) => {
+                self.client.find_offset(topic.as_str(), partition, to).await?
+            }
         })
     }
 }

@@ -100,6 +100,8 @@ pub struct Partition {
     pub log_start_offset: Option<Offset>,
     /// The offset after the last committed record.
     pub high_watermark: Option<Offset>,
+    /// The first offset of an open transaction, or else the high watermark. Consumers end there by default.
+    pub last_stable_offset: Option<Offset>,
     /// The size of one replica on disk.
     pub size_bytes: Option<u64>,
     /// The archive of that replica. `None` unless the topic is compacted or has remote storage, or the partition has
@@ -162,6 +164,7 @@ impl Partition {
             replicas: partition.replicas.into_iter().map(NodeId::new).collect(),
             log_start_offset: partition.log_start_offset.map(Offset::new),
             high_watermark: partition.high_watermark.map(Offset::new),
+            last_stable_offset: partition.last_stable_offset.map(Offset::new),
             size_bytes: partition.size_bytes,
             archive: partition.archive.map(|archive| PartitionArchive {
                 size_bytes: archive.size_bytes,

@@ -28,14 +28,14 @@ pub enum ReadFrom {
     /// At the log start offset.
     #[default]
     Start,
-    /// At the high watermark: only new records.
+    /// At the end of the partition, which depends on the [`Isolation`]: only new records.
     End,
-    /// At this offset, or at the next record if compaction has removed that one.
+    /// At this offset, or at the next record if it is in a gap.
     Offset(Offset),
     /// At the first record appended at or after this time.
     Time(Timestamp),
-    /// This many offsets before the high watermark, or at the log start offset. A compacted topic can have fewer records
-    /// from there on.
+    /// This many offsets before the end, or at the log start offset. There can be fewer records from there on, because of
+    /// gaps.
     Last(u64),
 }
 
@@ -59,6 +59,36 @@ impl ReadConsistency {
     }
 }
 
+/// Which records of transactions a consumer returns.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Isolation {
+    /// None of aborted transactions. A partition ends at its last stable offset: all records after the first one of an
+    /// open transaction wait until that has ended.
+    #[default]
+    ReadCommitted,
+    /// Also those of open transactions, and those of aborted ones until they are archived. A partition ends at its high
+    /// watermark.
+    ReadUncommitted,
+}
+
+impl Isolation {
+    pub(crate) fn to_proto(self) -> v1::ReadIsolation {
+        match self {
+            Self::ReadCommitted => v1::ReadIsolation::Committed,
+            Self::ReadUncommitted => v1::ReadIsolation::Uncommitted,
+        }
+    }
+
+    /// The offset at which a partition ends.
+    pub(crate) fn end(self, tail: &v1::GetTailResponse) -> Offset {
+        Offset::new(match self {
+            Self::ReadCommitted => tail.last_stable_offset,
+            Self::ReadUncommitted => tail.high_watermark,
+        })
+    }
+}
+
 /// Options of a consumer, with their defaults in parentheses. Created by [`Client::consumer`].
 #[derive(Debug, Clone)]
 pub struct ConsumerBuilder {
@@ -73,6 +103,7 @@ pub struct ConsumerBuilder {
     pub(super) until_time: Option<Timestamp>,
     pub(crate) max_records: Option<u64>,
     pub(super) consistency: v1::ReadConsistency,
+    pub(super) isolation: Isolation,
     pub(super) clamp: bool,
     pub(crate) prefetch_responses: usize,
     pub(super) retry_timeout: Duration,
@@ -95,6 +126,7 @@ impl ConsumerBuilder {
             until_time: None,
             max_records: None,
             consistency: v1::ReadConsistency::Committed,
+            isolation: Isolation::default(),
             clamp: false,
             prefetch_responses: PREFETCH_RESPONSES,
             retry_timeout: RETRY_TIMEOUT,
@@ -140,8 +172,8 @@ impl ConsumerBuilder {
         self
     }
 
-    /// Stops at the high watermark that each partition has when the consumer is built. If records before it are lost
-    /// meanwhile, the consumer returns `OFFSET_BEYOND_TAIL`.
+    /// Stops at the end that each partition has when the consumer is built, and so does not wait for open transactions.
+    /// If records before it are lost meanwhile, the consumer returns `OFFSET_BEYOND_TAIL`.
     #[must_use]
     pub fn until_end(mut self) -> Self {
         self.until_end = true;
@@ -173,6 +205,14 @@ impl ConsumerBuilder {
     #[must_use]
     pub fn consistency(mut self, consistency: ReadConsistency) -> Self {
         self.consistency = consistency.to_proto();
+        self
+    }
+
+    /// Which records of transactions are returned ([`Isolation::ReadCommitted`]). [`ConsumerBuilder::key`] requires the
+    /// default.
+    #[must_use]
+    pub fn isolation(mut self, isolation: Isolation) -> Self {
+        self.isolation = isolation;
         self
     }
 

@@ -1,5 +1,6 @@
 //! Reads one partition, from any of its replicas.
 
+use std::ops::Range;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +17,7 @@ use varve_env::telemetry::{KeyValue, SpanKind};
 use varve_types::{ApiError, Batch, Offset, Reason, Timestamp, TopicId, TopicName, meta};
 
 use super::batch::ConsumedBatch;
-use super::builder::{HEARTBEAT_INTERVAL, RETRY_TIMEOUT};
+use super::builder::{HEARTBEAT_INTERVAL, Isolation, RETRY_TIMEOUT};
 use crate::call_channel::{CallChannel, ReceivedFrames};
 use crate::client::{Replica, Target, log_service};
 use crate::read_ahead::{HeldBytes, ReadAhead};
@@ -33,6 +34,8 @@ pub(crate) type Fetched = Result<FetchedBatches, ClientError>;
 #[derive(Debug)]
 pub(crate) struct FetchedBatches {
     batches: Vec<ConsumedBatch>,
+    /// Offsets without records that the reader has passed after the batches, such as the marker of a transaction.
+    pub(crate) gap: Range<Offset>,
     _held: HeldBytes,
 }
 
@@ -73,6 +76,7 @@ pub(crate) struct PartitionReader {
     /// Number of records that may still be read; `None` without a limit.
     pub(crate) max_records: Option<u64>,
     pub(crate) consistency: ReadConsistency,
+    pub(crate) isolation: Isolation,
     pub(crate) clamp: bool,
     pub(crate) retry_timeout: Duration,
     pub(crate) heartbeat_interval: Duration,
@@ -128,6 +132,7 @@ impl PartitionReader {
             key: None,
             max_records: None,
             consistency: ReadConsistency::Committed,
+            isolation: Isolation::default(),
             clamp: false,
             retry_timeout: RETRY_TIMEOUT,
             heartbeat_interval: HEARTBEAT_INTERVAL,
@@ -285,10 +290,10 @@ impl PartitionReader {
                 has_grown
             });
             let response = message.batch.unwrap_or_default();
-            // A search by key also sends empty messages while it passes the records of other keys.
-            let is_searching =
-                self.key.is_some() && self.position != Position::At(Offset::new(response.next_offset));
-            let is_heartbeat = response.batches.is_empty() && !is_searching;
+            // A server also sends empty messages while it passes aborted records, or those of other keys.
+            let from = self.offset();
+            let has_advanced = from.map_or(self.key.is_some(), |from| response.next_offset > from.get());
+            let is_heartbeat = response.batches.is_empty() && !has_advanced;
             let bytes: usize = response.batches.iter().map(|batch| batch.data.len()).sum();
             let held = self.read_ahead.hold(bytes);
             let (batches, invalid_batch) = self.receive(response);
@@ -298,10 +303,12 @@ impl PartitionReader {
             {
                 return end;
             }
-            if !batches.is_empty() {
+            let next = self.offset().unwrap_or_default();
+            let gap = batches.last().map(|last| last.wanted.end).or(from).unwrap_or(next)..next;
+            if !batches.is_empty() || !gap.is_empty() {
                 self.record_spans(&batches);
                 attempts.clear_avoided();
-                if consumer.send(Ok(FetchedBatches { batches, _held: held })).await.is_err() {
+                if consumer.send(Ok(FetchedBatches { batches, gap, _held: held })).await.is_err() {
                     return ReadEnd::Done;
                 }
             }
@@ -369,6 +376,7 @@ impl PartitionReader {
             from: Some(v1::ReadFrom { start, clamp: self.clamp }),
             bounds: self.is_bounded().then_some(bounds),
             consistency: self.consistency as i32,
+            isolation: self.isolation.to_proto() as i32,
             min_applied_offset: None,
             format: v1::ReadFormat::Batches as i32,
             max_wait: None,
@@ -458,6 +466,11 @@ impl PartitionReader {
         ApiError::new(Reason::ConnectionLost, format!("{addr} closed the stream")).into()
     }
 
+    /// The position, once it is an offset.
+    fn offset(&self) -> Option<Offset> {
+        if let Position::At(offset) = self.position { Some(offset) } else { None }
+    }
+
     /// Whether the read has a bound.
     fn is_bounded(&self) -> bool {
         self.until.is_some() || self.until_time.is_some() || self.max_records.is_some()
@@ -502,11 +515,11 @@ impl LagCheck {
         Self { known_end, leader_tail: JoinSet::new() }
     }
 
-    /// Compares the reader's position with the leader's high watermark at the previous heartbeat, and requests the
+    /// Compares the reader's position with the end of the leader at the previous heartbeat, and requests the
     /// current one for the next heartbeat. Returns the reason if the server at `addr` will not send what the reader
     /// waits for.
     fn check(&mut self, reader: &PartitionReader, addr: &str) -> Option<ReadEnd> {
-        let Position::At(next) = reader.position else { return None };
+        let next = reader.offset()?;
         // A request that is not answered by now is cancelled.
         let answer = std::mem::take(&mut self.leader_tail).try_join_next();
         let client = reader.client.clone();
@@ -518,11 +531,11 @@ impl LagCheck {
         });
         // Without an answer there is nothing to compare.
         let Some(Ok(Ok(tail))) = answer else { return None };
-        let end = Offset::new(tail.high_watermark);
-        if end > next {
+        if reader.isolation.end(&tail) > next {
             let error = ApiError::new(Reason::NoLeader, format!("{addr} lags behind"));
             return Some(ReadEnd::Temporary(error));
         }
+        let end = Offset::new(tail.high_watermark);
         let until = reader.until.filter(|until| end < *until && *until <= self.known_end)?;
         let message = format!(
             "topic {} partition {partition} ends at offset {end}: its records up to offset {until} were lost",

@@ -38,7 +38,7 @@ pub(crate) struct TopicReader {
 }
 
 impl TopicReader {
-    /// Requests the partitions, and their high watermarks if the options depend on them.
+    /// Requests the partitions, and their ends if the options depend on them.
     pub(crate) async fn open(options: ConsumerBuilder) -> Result<Self, ClientError> {
         let topic = TopicName::new(&options.topic)?;
         if options.partitions.is_none() || options.topic_id.is_none() {
@@ -180,17 +180,19 @@ impl TopicReader {
             true => self.tail(partition).await?,
             false => Default::default(),
         };
-        let end = Offset::new(tail.high_watermark);
+        let end = options.isolation.end(&tail);
         let position = match options.from {
             ReadFrom::Start => Position::Start,
             // An offset after the end means the end. Otherwise, the records before that offset would be skipped once
             // they are appended.
-            ReadFrom::Offset(offset) if options.clamp => Position::At(offset.min(end)),
+            ReadFrom::Offset(offset) if options.clamp => {
+                Position::At(offset.min(Offset::new(tail.high_watermark)))
+            }
             ReadFrom::Offset(offset) => Position::At(offset),
             ReadFrom::Time(time) => Position::Since(time),
             ReadFrom::End => Position::At(end),
             ReadFrom::Last(records) => {
-                let start = tail.high_watermark.saturating_sub(records).max(tail.log_start_offset);
+                let start = end.get().saturating_sub(records).max(tail.log_start_offset);
                 Position::At(Offset::new(start))
             }
         };
@@ -207,15 +209,10 @@ impl TopicReader {
         self.partition_reader(partition, position, Offset::default())
     }
 
-    /// The reader of a partition with this high watermark.
-    fn partition_reader(
-        &self,
-        partition: u32,
-        position: Position,
-        high_watermark: Offset,
-    ) -> PartitionReader {
+    /// The reader of a partition that ends at this offset now.
+    fn partition_reader(&self, partition: u32, position: Position, end: Offset) -> PartitionReader {
         let options = &self.options;
-        let until_end = options.until_end.then_some(high_watermark);
+        let until_end = options.until_end.then_some(end);
         let Self { read_ahead, topic, id, .. } = self;
         PartitionReader {
             reported_partitions: self.reported_partitions.clone(),
@@ -224,16 +221,17 @@ impl TopicReader {
             key: options.key.clone(),
             max_records: options.max_records,
             consistency: options.consistency,
+            isolation: options.isolation,
             clamp: options.clamp,
             retry_timeout: options.retry_timeout,
             picker: options.read_picker.as_ref().unwrap_or(options.client.read_picker()).clone(),
             heartbeat_interval: options.heartbeat_interval,
-            high_watermark,
+            high_watermark: end,
             ..PartitionReader::new(&options.client, read_ahead, topic, *id, partition, position)
         }
     }
 
-    /// Returns the log start offset and the high watermark of a partition. The leader is asked, since a follower may
+    /// Returns the start and the end of a partition. The leader is asked, since a follower may
     /// lag behind acknowledged records. Without a leader, the values of a follower have to suffice.
     async fn tail(&self, partition: u32) -> Result<GetTailResponse, ClientError> {
         let client = &self.options.client;

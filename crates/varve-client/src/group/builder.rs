@@ -7,7 +7,7 @@ use std::time::Duration;
 use varve_types::{GROUP_SESSION_TIMEOUT_MAX, GROUP_SESSION_TIMEOUT_MIN, Offset, TopicName};
 
 use super::{GroupConsumer, TopicPartition};
-use crate::consumer::{PREFETCH_RESPONSES, ReadFrom};
+use crate::consumer::{Isolation, PREFETCH_RESPONSES, ReadFrom};
 use crate::{Client, ClientError};
 
 /// Default time without a heartbeat after which the group gives a member's partitions to others.
@@ -59,6 +59,7 @@ pub struct GroupBuilder {
     pub(super) instance_id: Option<String>,
     pub(super) assignor: String,
     pub(super) from: ReadFrom,
+    pub(super) isolation: Isolation,
     pub(super) auto_commit: Option<Duration>,
     pub(super) session_timeout: Duration,
     pub(super) rebalance_timeout: Duration,
@@ -91,6 +92,7 @@ impl Client {
             instance_id: None,
             assignor: String::new(),
             from: ReadFrom::Start,
+            isolation: Isolation::default(),
             auto_commit: Some(AUTO_COMMIT_INTERVAL),
             session_timeout: SESSION_TIMEOUT,
             rebalance_timeout: REBALANCE_TIMEOUT,
@@ -144,8 +146,16 @@ impl GroupBuilder {
         self
     }
 
+    /// Which records of transactions are returned ([`Isolation::ReadCommitted`]).
+    #[must_use]
+    pub fn isolation(mut self, isolation: Isolation) -> Self {
+        self.isolation = isolation;
+        self
+    }
+
     /// How often offsets are committed automatically ([`AUTO_COMMIT_INTERVAL`]). A record counts as processed when the
-    /// next one is requested. With `None`, only [`GroupConsumer::commit`] commits the offsets of records.
+    /// next one is requested. With `None`, only [`GroupConsumer::commit`] and transactions commit the offsets of
+    /// records. Transactions require `None`.
     #[must_use]
     pub fn auto_commit(mut self, interval: Option<Duration>) -> Self {
         self.auto_commit = interval.map(|interval| interval.max(Duration::from_millis(10)));

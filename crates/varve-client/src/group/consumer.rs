@@ -1,6 +1,7 @@
 //! A member of a consumer group: reads the partitions that the group assigns to it, and commits its offsets.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -12,13 +13,13 @@ use tokio::time::{Instant, sleep, sleep_until};
 use varve_types::{ApiError, Offset, Reason, TopicId, TopicName, meta};
 
 use super::membership::{Assignment, LeaveResultSender, MemberIdentity, Membership, Partitions};
-use super::offsets::{ChangedOffset, OffsetTracker};
+use super::offsets::{ChangedOffset, OffsetTracker, TransactionOffsets};
 use super::{GroupBuilder, OffsetReset, Rebalance, TopicPartition};
 use crate::consumer::{Fetched, PartitionReader, Position, RETRY_TIMEOUT, ReadFrom};
 use crate::metadata::TopicMetadata;
 use crate::read_ahead::ReadAhead;
 use crate::retry::Backoff;
-use crate::{Client, ClientError, ConsumedBatch, ConsumedRecord};
+use crate::{ClientError, ConsumedBatch, ConsumedRecord};
 
 /// Largest number of positions that [`find_start_positions`] reports together.
 const POSITIONS_AT_ONCE: usize = 1_000;
@@ -27,7 +28,7 @@ const POSITIONS_AT_ONCE: usize = 1_000;
 ///
 /// The group processes every record at least once. A record counts as processed when the next one is requested, and its
 /// offset is then committed ([`GroupBuilder::auto_commit`]). If the process dies before that, another member reads the
-/// record again.
+/// record again. [`TransactionalProducer::run_with`](crate::TransactionalProducer::run_with) processes each exactly once.
 ///
 /// Drop the consumer or call [`GroupConsumer::leave`] to release its partitions at once. The partitions of a static
 /// member stay assigned to it for a session timeout, so that its process can restart.
@@ -67,10 +68,20 @@ pub struct GroupConsumer {
     fetched: mpsc::Receiver<NumberedFetch>,
     /// Received batches, each with the number of its reader.
     batches: VecDeque<(u64, ConsumedBatch)>,
+    /// The offsets without records that follow these batches, with the number of their reader.
+    gap: Option<(u64, TopicPartition, Range<Offset>)>,
     /// The remaining records of the current batch of [`GroupConsumer::next`], with the number of its reader.
     records: (u64, std::vec::IntoIter<ConsumedRecord>),
     /// The position after the last returned record, which counts as processed when the next call starts.
     returned: Option<(TopicPartition, Offset)>,
+    /// A partition that the consumer has given up with uncommitted records, since the last rewind. Its next owner
+    /// processes them again, so no transaction may commit their output.
+    abandoned: Option<TopicPartition>,
+    /// Whether the application has moved on in a partition since the last rewind or [`GroupConsumer::end_transaction`].
+    has_advanced: bool,
+    /// Whether each search for a start position is for one partition, because an open transaction has an offset of the
+    /// group. A request for offsets fails if one of them is pending.
+    searches_separately: bool,
     /// Dropping it ends the membership.
     stop: Option<oneshot::Sender<LeaveResultSender>>,
 }
@@ -149,8 +160,12 @@ impl GroupConsumer {
             sender,
             fetched,
             batches: VecDeque::new(),
+            gap: None,
             records: (0, Vec::new().into_iter()),
             returned: None,
+            abandoned: None,
+            has_advanced: false,
+            searches_separately: false,
             stop: Some(stop),
             options: options.clone(),
         };
@@ -183,6 +198,7 @@ impl GroupConsumer {
                 if self.readers.get(&partition).is_some_and(|reader| reader.number == *number) {
                     self.backoffs.remove(&partition);
                     self.returned = record.offset.checked_add(1).map(|next| (partition, next));
+                    self.has_advanced = true;
                     return Ok(record);
                 }
                 // The partition was revoked.
@@ -213,6 +229,7 @@ impl GroupConsumer {
         let partition = TopicPartition { topic: batch.topic.clone(), partition: batch.partition };
         self.backoffs.remove(&partition);
         self.returned = Some((partition, batch.wanted.end));
+        self.has_advanced = true;
         Ok(batch)
     }
 
@@ -221,6 +238,7 @@ impl GroupConsumer {
     pub fn set_processed(&mut self, partition: TopicPartition, next: Offset) {
         // Otherwise, the next call would replace `next` by the end of the returned records.
         self.returned.take_if(|(returned, _)| *returned == partition);
+        self.has_advanced = true;
         self.offsets.note_processed(&partition, next);
     }
 
@@ -252,6 +270,57 @@ impl GroupConsumer {
         committed.and(left.await.unwrap_or(Ok(())))
     }
 
+    /// Returns to the committed offsets: the next calls return all records after them again. Call this after a
+    /// transaction has failed. If one is still open with offsets of the group, the consumer waits for its outcome.
+    pub fn rewind(&mut self) {
+        self.returned = None;
+        self.abandoned = None;
+        self.has_advanced = false;
+        for (partition, reader) in &mut self.readers {
+            reader.task.abort();
+            reader.number = 0;
+            // Without a processed offset, the next reader starts at the one that the group has stored.
+            self.offsets.remove(partition);
+        }
+        let owned = Arc::clone(&self.owned.borrow());
+        self.find_missing_readers(&owned);
+    }
+
+    /// Rewinds the consumer after a transaction that is not committed, unless there is nothing to return again. A rewind
+    /// restarts all readers, so an application that cancels idle transactions after a short time would get no records.
+    pub(crate) fn end_transaction(&mut self, is_committed: bool) {
+        if !is_committed && (self.has_advanced || self.abandoned.is_some()) {
+            self.rewind();
+        }
+        self.has_advanced = false;
+    }
+
+    /// Checks that the consumer commits no offsets outside of transactions by itself.
+    pub(crate) fn check_manual_commits(&self) -> Result<(), ClientError> {
+        if self.options.auto_commit.is_none() {
+            return Ok(());
+        }
+        let message = format!(
+            "the consumer of group {:?} commits automatically, so records of aborted transactions would be \
+             skipped: join with auto_commit(None)",
+            self.options.group
+        );
+        Err(ApiError::new(Reason::InvalidRequest, message).into())
+    }
+
+    /// The uncommitted offsets of all records that were returned, for a transaction; `None` if there are none.
+    pub(crate) fn transaction_offsets(&mut self) -> Result<Option<TransactionOffsets>, ClientError> {
+        self.check_manual_commits()?;
+        if let Some(partition) = &self.abandoned {
+            let message = format!(
+                "the consumer has given up {partition} during the transaction: abort it, and rewind the consumer"
+            );
+            return Err(ApiError::new(Reason::StaleMemberEpoch, message).into());
+        }
+        self.note_processed();
+        Ok(self.offsets.for_transaction())
+    }
+
     fn note_processed(&mut self) {
         if let Some((partition, next)) = self.returned.take() {
             self.offsets.note_processed(&partition, next);
@@ -269,6 +338,12 @@ impl GroupConsumer {
                 }
                 continue;
             }
+            if let Some((number, partition, gap)) = self.gap.take()
+                && self.readers.get(&partition).is_some_and(|reader| reader.number == number)
+            {
+                // Otherwise the group would have a lag after the last transaction.
+                self.offsets.pass_gap(&partition, &gap);
+            }
             tokio::select! {
                 biased;
                 changed = self.assignment.changed() => changed.map_err(|_| {
@@ -281,7 +356,10 @@ impl GroupConsumer {
                         continue;
                     };
                     match fetched {
-                        Ok(batches) => self.batches.extend(batches.into_iter().map(|batch| (number, batch))),
+                        Ok(batches) => {
+                            self.gap = Some((number, partition, batches.gap.clone()));
+                            self.batches.extend(batches.into_iter().map(|batch| (number, batch)));
+                        }
                         Err(error) => self.handle_read_error(&partition, error)?,
                     }
                 }
@@ -417,7 +495,9 @@ impl GroupConsumer {
             if let Some(reader) = self.readers.remove(partition) {
                 reader.task.abort();
             }
-            self.offsets.remove(partition);
+            if self.offsets.remove(partition) {
+                self.abandoned = Some(partition.clone());
+            }
         }
         self.announced.clear();
     }
@@ -427,6 +507,7 @@ impl GroupConsumer {
         (self.start_sender, self.found_starts) = mpsc::unbounded_channel();
         self.missing_readers.clear();
         self.backoffs.clear();
+        self.searches_separately = false;
         for (partition, topic_id) in assigned.iter() {
             if self.readers.get(partition).is_none_or(|reader| reader.number == 0) {
                 self.missing_readers.insert(partition.clone(), *topic_id);
@@ -443,7 +524,7 @@ impl GroupConsumer {
         }
         // Releases the memory of finished tasks.
         while self.tasks.try_join_next().is_some() {}
-        let mut new_by_topic = BTreeMap::<TopicName, BTreeMap<TopicPartition, Option<TopicId>>>::new();
+        let mut searches = BTreeMap::<_, BTreeMap<TopicPartition, Option<TopicId>>>::new();
         for (partition, topic_id) in std::mem::take(&mut self.missing_readers) {
             match self.offsets.processed(&partition, topic_id) {
                 Some(next) => {
@@ -451,14 +532,15 @@ impl GroupConsumer {
                     self.start_reader(partition, topic_id, Position::At(next), pause);
                 }
                 None => {
-                    let topic = partition.topic.clone();
-                    new_by_topic.entry(topic).or_default().insert(partition, topic_id);
+                    let search =
+                        (partition.topic.clone(), self.searches_separately.then_some(partition.partition));
+                    searches.entry(search).or_default().insert(partition, topic_id);
                 }
             }
         }
         // A separate search for each topic, because a request for offsets fails if the client has no permission for one
         // of its topics.
-        for partitions in new_by_topic.into_values() {
+        for partitions in searches.into_values() {
             let pause = partitions.keys().filter_map(|partition| self.next_pause(partition)).max();
             let options = self.options.clone();
             let offsets = self.offsets.clone();
@@ -494,6 +576,12 @@ impl GroupConsumer {
                     tracing::debug!(group = self.options.group, %error, "cannot commit start offsets, retrying");
                     return Ok(());
                 }
+                // The transaction of a former owner ends at the latest with its timeout.
+                if error.reason() == Some(Reason::OffsetsPending) {
+                    self.searches_separately = true;
+                    tracing::debug!(group = self.options.group, %error, "cannot read offsets yet, retrying");
+                    return Ok(());
+                }
                 return Err(error);
             }
         };
@@ -522,7 +610,7 @@ impl GroupConsumer {
         let sender = self.sender.clone();
         // The reader does not clamp offsets, because the consumer has to know where it continues: see
         // `handle_read_error`.
-        let reader = PartitionReader::new(
+        let mut reader = PartitionReader::new(
             &self.options.client,
             &self.read_ahead,
             &partition.topic,
@@ -530,6 +618,7 @@ impl GroupConsumer {
             partition.partition,
             position,
         );
+        reader.isolation = self.options.isolation;
         let task = self.tasks.spawn(async move {
             if let Some(pause) = pause {
                 sleep(pause).await;
@@ -664,27 +753,28 @@ async fn find_start_position(
         // Committed, because the application may compute the time at each start, such as "an hour ago". After a
         // restart, it would be later, and records would be skipped.
         (None, ReadFrom::Time(time)) => {
-            (Position::Since(time), Some(find_offset(client, &partition, options.from).await?))
+            (Position::Since(time), Some(find_offset(options, &partition, options.from).await?))
         }
         (None, from) => {
             // A partition that was created after the consumer has joined is read from its start.
             let from = if existed { from } else { ReadFrom::Start };
-            let offset = find_offset(client, &partition, from).await?;
+            let offset = find_offset(options, &partition, from).await?;
             (Position::At(offset), Some(offset))
         }
     };
     Ok(PartitionStart { partition, topic_id, position, offset })
 }
 
-/// Like [`Client::find_offset`], but waits for a leader of the partition as long as a reader does.
+/// Like [`Client::find_offset`](crate::Client::find_offset), but waits for a leader of the partition as long as a reader does.
 async fn find_offset(
-    client: &Client,
+    options: &GroupBuilder,
     partition: &TopicPartition,
     from: ReadFrom,
 ) -> Result<Offset, ClientError> {
+    let GroupBuilder { client, isolation, .. } = options;
     let mut attempts = client.attempts(Instant::now() + RETRY_TIMEOUT);
     loop {
-        match client.find_offset(partition.topic.as_str(), partition.partition, from).await {
+        match client.find_offset_with(partition.topic.as_str(), partition.partition, from, *isolation).await {
             Err(ClientError::Api(error)) => attempts.retry(*error, true).await?,
             found => return found,
         }

@@ -10,7 +10,7 @@ mod offsets;
 
 pub use builder::{AUTO_COMMIT_INTERVAL, GroupBuilder, OffsetReset, Rebalance, SESSION_TIMEOUT};
 pub use consumer::GroupConsumer;
-pub(crate) use offsets::{offsets_per_request, refused_offset_error};
+pub(crate) use offsets::{TransactionOffsets, offsets_per_request, refused_offset_error};
 
 use std::fmt;
 

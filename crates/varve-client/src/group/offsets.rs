@@ -1,6 +1,7 @@
 //! The processed and committed offsets of a consumer.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -41,12 +42,51 @@ struct Progress {
 }
 
 impl Progress {
+    /// The processed offset, unless it is committed.
+    fn uncommitted(&self) -> Option<Offset> {
+        self.processed.filter(|_| self.processed != self.committed)
+    }
+
     /// Returns the offset to commit, if it has changed. The stored one is unknown until the group has answered, because
     /// the answer may be lost.
     fn begin_commit(&mut self) -> Option<Offset> {
-        let offset = self.processed.filter(|_| self.processed != self.committed)?;
+        let offset = self.uncommitted()?;
         self.committed = None;
         Some(offset)
+    }
+}
+
+/// The offsets of a consumer that a transaction commits.
+#[derive(Debug)]
+pub(crate) struct TransactionOffsets {
+    tracker: OffsetTracker,
+    /// The identity when the offsets were read. The group refuses an offset if another member has owned the partition
+    /// since then.
+    member: MemberIdentity,
+    changed: Vec<ChangedOffset>,
+}
+
+impl TransactionOffsets {
+    /// Adds the offsets to the transaction of a producer.
+    ///
+    /// # Errors
+    /// As for [`OffsetTracker::commit`], or if the transaction has ended.
+    pub(crate) async fn send(&self, producer: v1::TransactionalProducer) -> Result<(), ClientError> {
+        let mut sequence = self.tracker.sequence.lock().await;
+        for changed in self.changed.chunks(offsets_per_request(0)) {
+            *sequence += 1;
+            let mut request = self.tracker.commit_request(&self.member, *sequence, changed);
+            request.transactional_producer = Some(producer.clone());
+            if let Some(refused) = self.tracker.options.client.call(request).await?.refused.pop() {
+                return Err(refused_offset_error(refused));
+            }
+        }
+        Ok(())
+    }
+
+    /// Notes that the transaction is committed.
+    pub(crate) fn note_committed(&self) {
+        self.tracker.note_committed(&self.changed, &[]);
     }
 }
 
@@ -77,8 +117,9 @@ impl OffsetTracker {
         self.partitions().insert(partition, Progress { topic_id, processed: committed, committed });
     }
 
-    pub(super) fn remove(&self, partition: &TopicPartition) {
-        self.partitions().remove(partition);
+    /// Removes a partition. Returns whether it has processed records whose offset is not committed.
+    pub(super) fn remove(&self, partition: &TopicPartition) -> bool {
+        self.partitions().remove(partition).is_some_and(|progress| progress.uncommitted().is_some())
     }
 
     /// The offset up to which the records of a partition are processed; `None` before the first.
@@ -90,6 +131,15 @@ impl OffsetTracker {
     pub(super) fn note_processed(&self, partition: &TopicPartition, next: Offset) {
         if let Some(progress) = self.partitions().get_mut(partition) {
             progress.processed = Some(next);
+        }
+    }
+
+    /// Moves the processed offset over offsets without records, unless earlier records are still being processed.
+    pub(super) fn pass_gap(&self, partition: &TopicPartition, gap: &Range<Offset>) {
+        if let Some(Progress { processed: Some(processed), .. }) = self.partitions().get_mut(partition)
+            && gap.contains(processed)
+        {
+            *processed = gap.end;
         }
     }
 
@@ -119,6 +169,18 @@ impl OffsetTracker {
             }
         }
         self.send_commits(&member, &mut sequence, &changed).await
+    }
+
+    /// The offsets that have changed since the last commit, for a transaction; `None` if there are none.
+    pub(super) fn for_transaction(&self) -> Option<TransactionOffsets> {
+        let member = self.member();
+        let mut changed = Vec::new();
+        for (partition, progress) in &*self.partitions() {
+            if let Some(offset) = progress.uncommitted() {
+                changed.push((partition.clone(), offset, progress.topic_id));
+            }
+        }
+        (!changed.is_empty()).then(|| TransactionOffsets { tracker: self.clone(), member, changed })
     }
 
     /// Commits the start offsets of partitions that the consumer does not read yet. `member` is the identity before the
@@ -161,6 +223,17 @@ impl OffsetTracker {
         sequence: u64,
         changed: &[ChangedOffset],
     ) -> Result<Option<v1::RefusedOffset>, ClientError> {
+        let refused = self.options.client.call(self.commit_request(member, sequence, changed)).await?.refused;
+        self.note_committed(changed, &refused);
+        Ok(refused.into_iter().next())
+    }
+
+    fn commit_request(
+        &self,
+        member: &MemberIdentity,
+        sequence: u64,
+        changed: &[ChangedOffset],
+    ) -> v1::CommitOffsetsRequest {
         let offsets = changed.iter().map(|(partition, offset, topic_id)| v1::GroupOffset {
             topic: partition.topic.to_string(),
             partition: partition.partition,
@@ -168,14 +241,17 @@ impl OffsetTracker {
             metadata: String::new(),
             topic_id: topic_id.map(|id| id.to_string()).unwrap_or_default(),
         });
-        let request = v1::CommitOffsetsRequest {
+        v1::CommitOffsetsRequest {
             group: self.options.group.clone(),
             member_id: member.id.clone(),
             member_epoch: member.epoch,
             sequence,
             offsets: offsets.collect(),
-        };
-        let refused = self.options.client.call(request).await?.refused;
+            transactional_producer: None,
+        }
+    }
+
+    fn note_committed(&self, changed: &[ChangedOffset], refused: &[v1::RefusedOffset]) {
         let mut partitions = self.partitions();
         for (partition, offset, topic_id) in changed {
             let is_refused = refused.iter().any(|refused| {
@@ -188,7 +264,6 @@ impl OffsetTracker {
                 progress.committed = Some(*offset);
             }
         }
-        Ok(refused.into_iter().next())
     }
 
     /// The offsets that the group has committed for these partitions.

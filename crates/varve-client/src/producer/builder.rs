@@ -64,6 +64,8 @@ pub(crate) struct ProducerOptions {
     pub(crate) idempotent: bool,
     pub(crate) stop_at_first_failure: bool,
     pub(crate) name: String,
+    /// Whether the batches belong to a transaction. `name` is then the transactional id.
+    pub(crate) is_transactional: bool,
     pub(crate) limits: Limits,
 }
 
@@ -80,6 +82,7 @@ impl Default for ProducerOptions {
             idempotent: true,
             stop_at_first_failure: false,
             name: String::new(),
+            is_transactional: false,
             limits: Limits::default(),
         }
     }

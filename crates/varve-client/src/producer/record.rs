@@ -6,6 +6,8 @@ use varve_api::v1;
 use varve_env::telemetry::TraceContext;
 use varve_types::{Header, Timestamp};
 
+use crate::ConsumedRecord;
+
 /// Overhead of a queued record, in bytes.
 const RECORD_OVERHEAD_BYTES: usize = 32;
 
@@ -23,6 +25,14 @@ pub struct ProducerRecord {
     pub headers: Vec<Header>,
     /// When the event of the record happened; `None` means now.
     pub create_time: Option<Timestamp>,
+}
+
+/// Keeps the key, the value, the headers and the create time, but not the partition.
+impl From<ConsumedRecord> for ProducerRecord {
+    fn from(record: ConsumedRecord) -> Self {
+        let ConsumedRecord { key, value, headers, create_time, .. } = record;
+        Self { partition: None, key, value, headers, create_time: Some(create_time) }
+    }
 }
 
 impl ProducerRecord {

@@ -49,6 +49,7 @@ pub(crate) struct RequestTemplate {
     pub(crate) acks: Acks,
     /// Whether a batch may be retried after any failure.
     pub(crate) idempotent: bool,
+    pub(crate) transactional_id: Option<String>,
 }
 
 impl RequestTemplate {
@@ -60,6 +61,7 @@ impl RequestTemplate {
             encoded_batch: bytes,
             traceparent: trace.map(TraceContext::to_traceparent).unwrap_or_default(),
             acks: self.acks.to_proto() as i32,
+            transactional_id: self.transactional_id.clone().unwrap_or_default(),
             ..v1::ProduceRequest::default()
         };
         v1::ProduceStreamRequest { request_id, batch: Some(batch) }

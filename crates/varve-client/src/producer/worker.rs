@@ -239,6 +239,7 @@ impl Worker {
         let records = builder.len();
         if let Some(identity) = self.identity {
             builder.producer(identity.id, identity.epoch, self.next_sequence);
+            builder.transactional(self.options.is_transactional);
         }
         let built = builder.build();
         self.queue.recycle(builder);

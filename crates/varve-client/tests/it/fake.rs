@@ -6,8 +6,9 @@ mod cluster_service;
 mod group_service;
 mod log_service;
 mod node;
+mod transaction_service;
 
-use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::net::{SocketAddr, TcpListener};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -30,6 +31,7 @@ use varve_api::v1::cluster_service_server::ClusterServiceServer;
 use varve_api::v1::group_service_server::GroupServiceServer;
 use varve_api::v1::log_service_server::LogServiceServer;
 use varve_api::v1::read_from::Start;
+use varve_api::v1::transaction_service_server::TransactionServiceServer;
 use varve_types::{
     ApiError, Batch, BatchError, Limits, Offset, PRODUCER_BATCHES_MAX, RECORD_BYTES_MAX, Reason, TopicId,
     meta,
@@ -77,6 +79,10 @@ pub(crate) struct ClusterState {
     pub(crate) heartbeat_fault: Option<ApiError>,
     /// Errors of the next commits of offsets.
     pub(crate) commit_faults: VecDeque<ApiError>,
+    /// Errors of the next requests to end a transaction.
+    pub(crate) end_faults: VecDeque<ApiError>,
+    /// How transactions have ended, by producer id and epoch.
+    pub(crate) outcomes: BTreeMap<(i64, i32), v1::TransactionOutcome>,
     /// The reported list of servers.
     pub(crate) members: Vec<v1::Server>,
     /// The servers belong to no cluster yet.
@@ -319,6 +325,7 @@ impl FakeCluster {
             .add_service(health_service)
             .add_service(BackupServiceServer::new(node.clone()))
             .add_service(ClusterServiceServer::new(node.clone()))
+            .add_service(TransactionServiceServer::new(node.clone()))
             .add_service(GroupServiceServer::new(node));
         listener.set_nonblocking(true).expect("the listener becomes non-blocking");
         let runtime = another_runtime();
@@ -385,6 +392,7 @@ impl Shared {
         let index = request.partition.unwrap_or(0);
         state.check_leader(node, index)?;
         let batch = Batch::decode(request.encoded_batch.clone()).expect("the client sends valid batches");
+        assert_eq!(batch.is_transactional(), !request.transactional_id.is_empty());
         let record_bytes_max = state.record_bytes_max.unwrap_or(RECORD_BYTES_MAX);
         batch.validate(&Limits { record_bytes_max, ..Limits::default() }).map_err(too_large)?;
         state.batch_sizes.push(batch.record_count());

@@ -14,6 +14,7 @@ mod pki;
 mod producer;
 mod servers;
 mod tls;
+mod transactions;
 
 use std::future::Future;
 use std::net::SocketAddr;

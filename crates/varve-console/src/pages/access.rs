@@ -67,10 +67,11 @@ pub(crate) async fn page(console: &Console, query: &Fields) -> Result<Answer, Pr
 }
 
 fn object_name(object: &str) -> String {
-    match object.strip_prefix("group:") {
-        Some(group) => format!("the consumer group {group}"),
-        None if object == "*" => "the cluster".to_owned(),
-        None => format!("topic {object}"),
+    match object.split_once(':') {
+        Some(("group", group)) => format!("the consumer group {group}"),
+        Some(("transaction", name)) => format!("the transactional id {name}"),
+        _ if object == "*" => "the cluster".to_owned(),
+        _ => format!("topic {object}"),
     }
 }
 

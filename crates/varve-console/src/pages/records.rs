@@ -233,12 +233,11 @@ impl Step {
     fn progress(&self, topic: &Topic) -> Markup {
         let left = |number: &u32| {
             let partition = topic.partitions.get(*number as usize)?;
+            let start = partition.log_start_offset.unwrap_or(0);
             match (self.listing.next.get(number), &self.position) {
-                (None, _) => offset_count(partition),
-                (Some(next), Position::Before(_)) => {
-                    next.checked_sub(partition.log_start_offset.unwrap_or(0))
-                }
-                (Some(next), Position::From(_)) => partition.high_watermark?.checked_sub(*next),
+                (None, _) => partition.last_stable_offset?.checked_sub(start),
+                (Some(next), Position::Before(_)) => next.checked_sub(start),
+                (Some(next), Position::From(_)) => partition.last_stable_offset?.checked_sub(*next),
             }
         };
         let total = self.rounds[self.round..].iter().flatten().filter_map(left);
@@ -289,7 +288,7 @@ fn cursor_position(topic: &Topic, query: &Fields) -> Option<Position> {
         // The cursor is beyond the end if the topic was deleted and created again. Servers would wait for its offsets.
         for partition in &topic.partitions {
             if let (Some(before), Some(end)) =
-                (before.get_mut(&partition.partition), partition.high_watermark)
+                (before.get_mut(&partition.partition), partition.last_stable_offset)
             {
                 *before = end.min(*before);
             }
@@ -310,7 +309,7 @@ fn first_position(
 ) -> Result<(Position, usize), Problem> {
     let ends = topic.partitions.iter().filter(|partition| partitions.contains(&partition.partition));
     let ends: Cursor =
-        ends.filter_map(|partition| Some((partition.partition, partition.high_watermark?))).collect();
+        ends.filter_map(|partition| Some((partition.partition, partition.last_stable_offset?))).collect();
     let silent = partitions.len().saturating_sub(ends.len());
     let from = if query.get("from").is_empty() { StartPosition::End } else { parse_position(query, "from")? };
     let start = match from {
@@ -611,7 +610,12 @@ mod tests {
     use super::*;
 
     fn topic(partitions: u32) -> Topic {
-        let partition = |partition| Partition { partition, high_watermark: Some(10), ..Partition::default() };
+        let partition = |partition| Partition {
+            partition,
+            high_watermark: Some(12),
+            last_stable_offset: Some(10),
+            ..Partition::default()
+        };
         Topic { name: "t".into(), partitions: (0..partitions).map(partition).collect(), ..Topic::default() }
     }
 
@@ -641,7 +645,7 @@ mod tests {
     #[test]
     fn partition_that_does_not_answer_is_left_out() {
         let mut topic = topic(2);
-        topic.partitions[1].high_watermark = None;
+        topic.partitions[1].last_stable_offset = None;
         let find = |from| first_position(&topic, &[0, 1], &Fields::of(&[("from", from)]), 0).ok();
         assert_eq!(find(""), Some((Position::Before(Cursor::from([(0, 10)])), 1)));
         assert_eq!(find("start"), Some((Position::From(BTreeMap::from([(0, Start::Offset(0))])), 1)));

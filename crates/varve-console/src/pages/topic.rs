@@ -127,7 +127,12 @@ fn table(topic: &Topic, servers: &[Server], start: usize) -> Markup {
                                 (partition.replicas.iter().map(|id| server(*id)).collect::<Vec<_>>().join(", "))
                             }
                             td .number data-label="First offset" { (number(partition.log_start_offset)) }
-                            td .number data-label="Next offset" { (number(partition.high_watermark)) }
+                            td .number data-label="Next offset" {
+                                (number(partition.high_watermark))
+                                @if partition.last_stable_offset < partition.high_watermark {
+                                    " (open transaction from " (number(partition.last_stable_offset)) ")"
+                                }
+                            }
                             td .number data-label="Records" { (or_dash(partition_records_cell(topic, partition), |records| records)) }
                             td .number data-label="Size" { (or_dash(partition.size_bytes, human_bytes)) }
                             @if is_compacted(topic) {

@@ -2,7 +2,7 @@
 
 use super::replicas::check_replica_count;
 use crate::limits::{
-    GROUP_SHARD_REPLICAS, GROUP_SHARDS, ORIGINS_BYTES_MAX, PARTITIONS_MAX, SETTINGS_WITHOUT_EFFECT_BYTES_MAX,
+    GROUP_SHARDS, ORIGINS_BYTES_MAX, PARTITIONS_MAX, SETTINGS_WITHOUT_EFFECT_BYTES_MAX, SHARD_REPLICAS,
 };
 use crate::replica_placer::ReplicaPlacer;
 use crate::{
@@ -21,7 +21,7 @@ impl Metadata {
         alive: &[NodeId],
     ) -> Result<Response, MetadataError> {
         TopicName::new(name).map_err(|_| MetadataError::TopicName(name.to_owned()))?;
-        if name == Topic::GROUPS && !topic.is_internal() {
+        if !topic.is_internal() && TopicKind::INTERNAL.iter().any(|kind| kind.internal_name() == name) {
             return Err(MetadataError::InternalTopic(name.to_owned()));
         }
         if self.topics.contains_key(name) {
@@ -95,24 +95,25 @@ impl Metadata {
         self.topic(source).filter(|source| branch.is_branch_of(source))
     }
 
-    pub(super) fn create_groups_topic(
+    pub(super) fn create_internal_topic(
         &mut self,
+        kind: TopicKind,
         created_ms: Timestamp,
         alive: &[NodeId],
     ) -> Result<Response, MetadataError> {
-        if self.topics.contains_key(Topic::GROUPS) {
+        if self.topics.contains_key(kind.internal_name()) {
             return Ok(Response::Done);
         }
         let topic = Topic {
-            kind: TopicKind::Groups,
+            kind,
             partitions: Vec::new(),
-            replication_factor: GROUP_SHARD_REPLICAS,
+            replication_factor: SHARD_REPLICAS,
             created_ms,
             settings: TopicSettings::default(),
             origin: None,
             is_incomplete: false,
         };
-        self.create_topic(Topic::GROUPS, topic, GROUP_SHARDS, alive)
+        self.create_topic(kind.internal_name(), topic, GROUP_SHARDS, alive)
     }
 
     pub(super) fn alter_topic(

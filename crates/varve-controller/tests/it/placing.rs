@@ -59,7 +59,11 @@ fn too_few_nodes_give_an_odd_number_of_replicas() {
 fn consumer_groups_survive_the_loss_of_two_of_five_nodes() {
     let replicas_of_shard = |nodes| {
         let mut world = World::with_nodes(nodes);
-        let create = Command::CreateGroupsTopic { created_ms: Timestamp::new(0), alive: Vec::new() };
+        let create = Command::CreateInternalTopic {
+            kind: varve_controller::TopicKind::Groups,
+            created_ms: Timestamp::new(0),
+            alive: Vec::new(),
+        };
         world.apply_ok(create);
         replicas(&world, Topic::GROUPS)[0].len()
     };

@@ -1,4 +1,4 @@
-//! Object stores, for backups and the remote tier.
+//! Object stores, for backups and remote storage.
 //!
 //! A [`StoreUrl`] is the address of a store, [`Stores`] opens it, and [`ObjectStore`] has its four operations. The crate
 //! `varve-store` implements them for S3, Google Cloud Storage, Azure Blob Storage and directories. The feature `testing`

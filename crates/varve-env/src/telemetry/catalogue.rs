@@ -233,6 +233,21 @@ metrics! {
     /// Assignments of partitions to the members of consumer groups that this node coordinates.
     GROUP_REBALANCES = Kind::Counter, "varve.group.rebalances", "{rebalance}", [];
 
+    // Transactions.
+    /// Open transactions that this node coordinates.
+    TRANSACTIONS_OPEN = Kind::Gauge, "varve.transactions.open", "{transaction}", [];
+    /// Transactions that this node has ended as their coordinator.
+    TRANSACTIONS_ENDED = Kind::Counter, "varve.transactions.ended", "{transaction}",
+        [Label { name: "outcome", values: "`commit`, `abort`, `timeout` (aborted by the server)" }];
+    /// Transactions that this node coordinates, and that have waited for a marker, or been past their timeout, for 10 seconds.
+    TRANSACTIONS_OVERDUE = Kind::Gauge, "varve.transactions.overdue", "{transaction}", [];
+    /// Markers of ended transactions that this node still has to write to their partitions.
+    TRANSACTION_MARKERS_WAITING = Kind::Gauge, "varve.transactions.markers.waiting", "{marker}", [];
+    /// Age of the oldest open transaction in the partitions that this node leads.
+    TRANSACTION_OLDEST = Kind::Gauge, "varve.transactions.oldest.duration", "s", [];
+    /// Offsets from the last stable offset to the high watermark, in the partitions that this node leads. Committed reads wait for them.
+    TRANSACTION_UNSTABLE = Kind::Gauge, "varve.transactions.unstable", "{offset}", [];
+
     // Cluster and access control.
     /// Nodes known to gossip.
     GOSSIP_MEMBERS = Kind::Gauge, "varve.gossip.members", "{node}",

@@ -225,10 +225,13 @@ impl From<ConsumerGroupError> for ClassicGroupError {
         match error {
             ConsumerGroupError::GroupNotFound
             | ConsumerGroupError::UnknownMember { .. }
-            | ConsumerGroupError::NotEmpty { .. } => Self::UnknownMember,
+            | ConsumerGroupError::NotEmpty { .. }
+            | ConsumerGroupError::InTransaction => Self::UnknownMember,
             ConsumerGroupError::StaleEpoch { .. }
             | ConsumerGroupError::StaleAssignment
             | ConsumerGroupError::NotOwner { .. }
+            | ConsumerGroupError::ProducerFenced { .. }
+            | ConsumerGroupError::TransactionEnded { .. }
             | ConsumerGroupError::Superseded => Self::IllegalGeneration,
             ConsumerGroupError::InstanceReplaced { .. } => Self::FencedInstance,
             ConsumerGroupError::OtherProtocol { .. } => Self::InconsistentProtocol,

@@ -7,3 +7,4 @@ mod classic_model;
 mod coordinator;
 mod model;
 mod scenarios;
+mod transactions;

@@ -49,10 +49,13 @@ pub(crate) fn messages() -> Vec<MessageType> {
         FindCoordinatorRequest JoinGroupRequest HeartbeatRequest LeaveGroupRequest SyncGroupRequest
         DescribeGroupsRequest ListGroupsRequest SaslHandshakeRequest ApiVersionsRequest CreateTopicsRequest
         DeleteTopicsRequest DeleteRecordsRequest InitProducerIdRequest OffsetForLeaderEpochRequest
+        AddPartitionsToTxnRequest AddOffsetsToTxnRequest EndTxnRequest WriteTxnMarkersRequest
+        TxnOffsetCommitRequest
         DescribeAclsRequest DescribeConfigsRequest AlterConfigsRequest DescribeLogDirsRequest
         SaslAuthenticateRequest CreatePartitionsRequest DeleteGroupsRequest ElectLeadersRequest
         IncrementalAlterConfigsRequest OffsetDeleteRequest DescribeClientQuotasRequest
         DescribeUserScramCredentialsRequest AlterUserScramCredentialsRequest DescribeClusterRequest
+        DescribeProducersRequest DescribeTransactionsRequest ListTransactionsRequest
         ConsumerGroupHeartbeatRequest ConsumerGroupDescribeRequest ListConfigResourcesRequest
         DescribeTopicPartitionsRequest
     };
@@ -132,8 +135,9 @@ fn bytes(mut frame: Frame) -> Bytes {
 
 /// Fields that only exist in versions which Varve does not serve. In all other versions, `kafka-protocol` prints them
 /// with these defaults.
-const NOT_IN_TABLE: [&str; 9] = [
+const NOT_IN_TABLE: [&str; 11] = [
     " enable_2_pc false",
+    " error_code 0 results_by_transaction",
     " high_watermark 9223372036854775807",
     " include_fenced_brokers false",
     " is_fenced false",
@@ -142,6 +146,7 @@ const NOT_IN_TABLE: [&str; 9] = [
     " ongoing_txn_producer_id -1",
     " timeout_ms 0",
     " topic_id 0 0 0 0 0 0 0 0 0 0 0 0 0 0 0 0",
+    " transactions",
 ];
 
 /// Reduces the debug output of a message to names and values, because the types of the two crates differ.
@@ -168,7 +173,7 @@ fn fields(message: &impl Debug) -> String {
             _ => {}
         }
     }
-    let fields = fields.join(" ");
+    let fields = format!(" {}", fields.join(" "));
     NOT_IN_TABLE.iter().fold(fields, |fields, field| fields.replace(field, ""))
 }
 

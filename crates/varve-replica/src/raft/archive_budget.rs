@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep_until};
 
 /// Files that a node fetches at the same time.
 const FETCHES_MAX: usize = 2;
-/// Files that a node uploads to backups at the same time. Each is in memory.
+/// Files that a node uploads to backups, or builds for branches, at the same time. Each is in memory.
 const UPLOADS_MAX: usize = 2;
 
 /// Limits the work of a node on archive files.
@@ -17,7 +17,7 @@ pub(crate) struct ArchiveBudget {
     rate: Mutex<RateLimit>,
     /// Has a permit for each file that may be fetched.
     pub(super) fetches: Semaphore,
-    /// Has a permit for each file that may be uploaded to a backup.
+    /// Has a permit for each file that may be uploaded to a backup, or built for a branch.
     pub(crate) uploads: Semaphore,
 }
 

@@ -644,12 +644,12 @@ mod tests {
 
     #[test]
     fn the_format_is_as_documented() {
-        let mut expected = vec![1, 0, 0, 0, 1, 0, 0, 0, 116, 0, 0, 0, 0, 0, 0, 0];
+        let mut expected = vec![1, 0, 0, 0, 1, 0, 0, 0, 124, 0, 0, 0, 0, 0, 0, 0];
         expected.extend([0; 16]); // next offset, log start offset
         expected.extend([1, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0, 9, 0, 0, 0, 0, 0, 0, 0]);
         expected.extend([5, 0, 0, 0, 0, 0, 0, 0]);
         expected.extend([0; 24 + 4 + 4]); // no membership, no producers
-        expected.extend([0; 8 + 28]); // no transactions, an empty manifest
+        expected.extend([0; 16 + 28]); // no transactions, an empty manifest
         expected.extend(b"state");
         assert_eq!(sample().encode(), Bytes::from(expected));
     }

@@ -36,7 +36,7 @@ use std::time::Duration;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 use varve_env::{Blocking, Env, WallClock};
-use varve_storage::{EndState, PartitionLog, Storage, VoteStore};
+use varve_storage::{EndState, PartitionLog, Storage, Transactions, VoteStore};
 use varve_types::{NodeId, Offset, PartitionId, Term, Timestamp};
 
 /// How long saving the applied position waits for the position to be durable.
@@ -373,6 +373,20 @@ impl RaftGroup {
     pub(crate) fn progress(&self) -> Progress {
         let progress = self.state.borrow().progress;
         Progress { leader: self.if_recent(progress.leader), ..progress }
+    }
+
+    /// The applied transactions, and the last stable offset that belongs to them.
+    pub(crate) fn applied_transactions(&self) -> (Transactions, Offset) {
+        let applied = self.applied.borrow();
+        (applied.transactions.clone(), applied.last_stable_offset())
+    }
+
+    /// See [`Partition::records_end`](crate::Partition::records_end).
+    pub(crate) fn records_end(&self) -> Offset {
+        let applied = self.applied.borrow();
+        let before_markers =
+            applied.next_offset.get().saturating_sub(applied.transactions.trailing_markers());
+        Offset::new(before_markers).min(applied.last_stable_offset()).max(applied.log_start_offset)
     }
 
     fn if_recent(&self, leader: Option<NodeId>) -> Option<NodeId> {

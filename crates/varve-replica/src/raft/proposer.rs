@@ -9,6 +9,7 @@ use super::group::RaftGroup;
 use super::types::{LogEntry, OutcomeCallback, Types};
 use crate::produce::{Original, Outcome, Proposal};
 use crate::settings::{IN_FLIGHT_BYTES_MAX, UNSYNCED_BYTES_MAX};
+use crate::transactions::{check_marker, check_transaction};
 use crate::{Acks, Produce, ProduceError, Produced};
 use openraft::errors::{ClientWriteError, ForwardReason};
 use openraft::raft::ClientWriteResult;
@@ -20,6 +21,7 @@ use std::task::Poll;
 use std::time::Duration;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::Instant;
+use varve_env::LogLimiter;
 use varve_env::telemetry::Stage;
 use varve_storage::{EndState, Entry, LogId, PartitionLog, ProducerCheck};
 use varve_types::{Batch, Index, NodeId, Offset, Term, Timestamp};
@@ -48,6 +50,8 @@ pub(crate) struct Proposer {
     end: Option<EndState>,
     /// Whether the slow clock of this node was logged in this term.
     clock_warned: bool,
+    /// Limits the warnings about refused transactions.
+    transaction_warnings: LogLimiter,
     /// When openraft began to reject proposals; reset by each append, and in each term.
     rejected_since: Option<Instant>,
     /// Earliest time of the next retry. Without a pause, immediate rejections would cause a busy loop.
@@ -68,6 +72,7 @@ impl Proposer {
             term: None,
             end: None,
             clock_warned: false,
+            transaction_warnings: LogLimiter::default(),
             rejected_since: None,
             retry_at: Instant::now(),
             synced,
@@ -186,7 +191,7 @@ impl Proposer {
     async fn propose(&mut self, mut proposal: Box<Proposal>) {
         self.group.wake().await;
         self.check_leadership();
-        let term = match self.check_writable(proposal.produce.batch.size_bytes()) {
+        let term = match self.check_writable(&proposal.produce.batch) {
             Ok(term) => term,
             Err(error) => return proposal.finish(Err(error)),
         };
@@ -196,7 +201,20 @@ impl Proposer {
         match check_batch(end, &proposal.produce) {
             Ok(None) => {}
             Ok(Some(duplicate)) => return proposal.answer(duplicate),
-            Err(error) => return proposal.answer(Outcome::Done(Err(error.into()))),
+            Err(error) => {
+                if matches!(error, ProduceError::TooManyTransactions)
+                    && let Some(skipped) = self.transaction_warnings.record()
+                {
+                    let partition = self.group.id();
+                    tracing::warn!(
+                        %partition,
+                        skipped,
+                        "the partition refuses new transactions, because too many are open, or aborted and not yet \
+                         archived: see the limits in docs/transactions.md"
+                    );
+                }
+                return proposal.answer(Outcome::Done(Err(error.into())));
+            }
         }
         // The proposal keeps the batch for a retry. Both copies share the bytes.
         proposal.produce.batch = proposal.produce.batch.with_base_offset(end.next_offset);
@@ -213,6 +231,8 @@ impl Proposer {
         entry.trace = proposal.produce.trace;
         let answer_when_synced = match proposal.produce.acks {
             Acks::Quorum => None,
+            // The transaction could otherwise be committed without the batch.
+            _ if proposal.produce.batch.is_transactional() => None,
             Acks::Leader => {
                 // The last sync may be of an earlier term, with a higher offset. It must not acknowledge this batch, so
                 // it is handled before the batch is inserted.
@@ -236,8 +256,9 @@ impl Proposer {
         drop(self.group.raft().write(entry).responder(answer).with_leader(term.get()).await);
     }
 
-    /// Checks that this replica can append a batch of this size, and returns its term.
-    fn check_writable(&self, size_bytes: usize) -> Result<Term, ProduceError> {
+    /// Checks that this replica can append a batch, and returns its term.
+    fn check_writable(&self, batch: &Batch) -> Result<Term, ProduceError> {
+        let size_bytes = batch.size_bytes();
         let log = self.group.log();
         if let Some(reason) = log.stopped() {
             return Err(ProduceError::Stopped(reason));
@@ -247,7 +268,8 @@ impl Proposer {
         // openraft blocks the whole group until an accepted entry is written, so entries that do not fit on the disk
         // must be rejected here. Those on their way to the log need space too: they are counted if space is short.
         let has_room = log.has_room_for_batch(size_bytes, IN_FLIGHT_BYTES_MAX)
-            || log.has_room_for_batch(size_bytes, self.in_flight.unappended_bytes());
+            || log.has_room_for_batch(size_bytes, self.in_flight.unappended_bytes())
+            || (batch.is_marker() && log.has_room_for_marker(size_bytes, self.in_flight.unappended_bytes()));
         if !has_room {
             return Err(ProduceError::DiskFull);
         }
@@ -297,14 +319,18 @@ impl Proposer {
     }
 }
 
-/// Checks a batch against the state at the end of the log: its producer, then its expected offset. Returns the answer
-/// to a duplicate, and `None` for a batch that may be appended.
+/// Checks a batch against the state at the end of the log: its producer, its transaction, and its expected offset.
+/// Returns the answer to a duplicate, and `None` for a batch that may be appended.
 fn check_batch(end: &EndState, produce: &Produce) -> Result<Option<Outcome>, ProduceError> {
+    if let Some(marker) = produce.batch.marker() {
+        return Ok(check_marker(end, marker, produce));
+    }
     // The retry of a conditional append finds its own first attempt at the expected offset, so the duplicate check
     // comes first.
     if let Some(duplicate) = find_duplicate(end, produce)? {
         return Ok(Some(duplicate));
     }
+    check_transaction(end, produce)?;
     match produce.expected_offset {
         Some(expected) if expected != end.next_offset => {
             Err(ProduceError::ExpectedOffsetMismatch { expected, actual: end.next_offset })
@@ -561,6 +587,7 @@ mod tests {
             expected_offset: None,
             acks: Acks::Leader,
             accept_unknown_producer: false,
+            transaction: None,
             trace: None,
         };
         let (answer, outcome) = oneshot::channel();

@@ -237,9 +237,10 @@ impl ReplicaStateMachine {
             state.progress.high_watermark = state.progress.high_watermark.max(next_offset);
             state.progress.last_stable_offset = state.progress.last_stable_offset.max(last_stable);
             state.progress.log_start_offset = state.progress.log_start_offset.max(log_start);
+            // Under the same lock, so that a reader who has seen either of them finds the other one as new. A record that
+            // has replaced one in the archive must be readable, and so must all below the last stable offset.
+            drop(self.applied_watch.send_replace(self.applied.clone()));
         });
-        // After the high watermark: a record that has replaced one in the archive must be readable.
-        drop(self.applied_watch.send_replace(self.applied.clone()));
     }
 
     /// Publishes the state after these entries, and answers their proposers.

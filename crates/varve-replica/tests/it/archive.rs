@@ -10,8 +10,8 @@ use tokio::time::{sleep, timeout};
 use varve_env::disk::{CrashMode, Disk, FaultyDisk};
 use varve_env::{Entropy, SeededEntropy};
 use varve_replica::{
-    ArchiveWorkError, Compacted, CompactionLimits, CompactionPolicy, Partition, PartitionSettings, ReadError,
-    Start,
+    ArchiveWorkError, Compacted, CompactionLimits, CompactionPolicy, Isolation, Partition, PartitionSettings,
+    ReadError, Start,
 };
 use varve_storage::{PartitionConfig, Retention};
 use varve_types::{
@@ -668,12 +668,15 @@ async fn searches_by_time_cover_both_parts() {
         }
         // Also the times of removed records.
         for time in scenario.model.iter().map(|record| record.create_time) {
-            let found = partition.offset_at_create_time(time).unwrap().map(|found| found.offset);
+            let found = partition
+                .offset_at_create_time(time, Isolation::default())
+                .unwrap()
+                .map(|found| found.offset);
             let first = records.iter().find(|record| record.create_time >= time);
             assert_eq!(found, first.map(|record| record.offset), "{time:?}");
         }
         let greatest = records.iter().rev().max_by_key(|record| record.create_time).unwrap();
-        assert_eq!(partition.max_create_time().unwrap().unwrap().offset, greatest.offset);
+        assert_eq!(partition.max_create_time(Isolation::default()).unwrap().unwrap().offset, greatest.offset);
     }
 }
 

@@ -123,7 +123,14 @@ fn fill(mut builder: BatchBuilder, values: &[&str]) -> Batch {
 }
 
 pub(crate) fn produce(batch: Batch) -> Produce {
-    Produce { batch, expected_offset: None, acks: Acks::Quorum, accept_unknown_producer: false, trace: None }
+    Produce {
+        batch,
+        expected_offset: None,
+        acks: Acks::Quorum,
+        accept_unknown_producer: false,
+        transaction: None,
+        trace: None,
+    }
 }
 
 pub(crate) async fn append(partition: &Partition, batch: Batch) -> Result<Produced, ProduceError> {

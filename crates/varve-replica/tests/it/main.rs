@@ -17,6 +17,7 @@ mod many_groups;
 mod producers;
 mod reading;
 mod retention;
+mod transactions;
 mod transfer;
 mod wire;
 mod writing;

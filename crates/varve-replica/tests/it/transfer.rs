@@ -1,4 +1,4 @@
-//! Archive files on their way between the disks and the stores: the remote tier, backups, restores and branches.
+//! Archive files on their way between the disks and the stores: remote storage, backups, restores and branches.
 
 use crate::archive::{
     BATCH_RECORDS, BATCHES, Record, SEGMENT_BYTES, Scenario, archive_files, from_offset, read_all, tail_bytes,
@@ -11,7 +11,7 @@ use varve_env::ManualClock;
 use varve_env::disk::{Disk, FaultyDisk};
 use varve_env::store::{MemoryStores, ObjectStore, StoreFaults, StoreUrl, Stores};
 use varve_replica::{
-    ArchiveWorkError, ArchivedLog, FileStores, Newest, Partition, PlacePolicy, ReadError, Start,
+    ArchiveWorkError, ArchivedLog, FileStores, Isolation, Newest, Partition, PlacePolicy, ReadError, Start,
 };
 use varve_storage::BoundedRead;
 use varve_types::{Limits, NodeId, Offset, Timestamp};
@@ -418,10 +418,11 @@ async fn searches_continue_from_file_to_file_in_the_store() {
 
     let first_created =
         |time| model.iter().find(|record| record.create_time >= time).map(|record| record.offset);
-    let found = leader.load_and_repeat(|| ready(leader.offset_at_create_time(wanted.create_time)));
+    let found = leader
+        .load_and_repeat(|| ready(leader.offset_at_create_time(wanted.create_time, Isolation::default())));
     assert_eq!(within(found).await.unwrap().map(|found| found.offset), first_created(wanted.create_time));
     let greatest = model.iter().map(|record| record.create_time).max().unwrap();
-    let found = leader.load_and_repeat(|| ready(leader.max_create_time()));
+    let found = leader.load_and_repeat(|| ready(leader.max_create_time(Isolation::default())));
     assert_eq!(within(found).await.unwrap().map(|found| found.offset), first_created(greatest));
     let first_appended = model.iter().find(|record| record.append_time >= wanted.append_time).unwrap();
     let found = leader.resolve(Start::Time(wanted.append_time), false);

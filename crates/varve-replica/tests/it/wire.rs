@@ -175,7 +175,7 @@ async fn three_nodes_replicate_over_sockets() {
     let large = "x".repeat(1_000_000);
     within(append(&nodes, &large)).await;
     for node in &nodes {
-        within(node.partition.wait_committed(Offset::new(51))).await.unwrap();
+        within(node.partition.follow().wait_for_high_watermark(Offset::new(51))).await.unwrap();
         assert_eq!(values(&node.partition, 50).await, [large.as_str()]);
     }
 }
@@ -204,7 +204,7 @@ async fn a_restart_continues_at_the_saved_position() {
         within(append(&nodes, value)).await;
     }
     let stopped = nodes.remove(2);
-    within(stopped.partition.wait_committed(Offset::new(30))).await.unwrap();
+    within(stopped.partition.follow().wait_for_high_watermark(Offset::new(30))).await.unwrap();
     within(stopped.partition.stop()).await;
     let disk = stopped.host.disk.crash(CrashMode::ProcessOnly);
     drop(stopped);
@@ -213,7 +213,7 @@ async fn a_restart_continues_at_the_saved_position() {
     }
     let node = restart(3, disk, &VOTERS, &addresses).await;
     assert!(node.partition.progress().high_watermark >= Offset::new(30), "the applied position was saved");
-    within(node.partition.wait_committed(Offset::new(60))).await.unwrap();
+    within(node.partition.follow().wait_for_high_watermark(Offset::new(60))).await.unwrap();
     assert_eq!(values(&node.partition, 0).await, expected);
 }
 
@@ -249,7 +249,7 @@ async fn connections_follow_a_node_to_its_new_address() {
         nodes[round % 3].host.listen().await;
     }
     for node in &nodes {
-        within(node.partition.wait_committed(Offset::new(6))).await.unwrap();
+        within(node.partition.follow().wait_for_high_watermark(Offset::new(6))).await.unwrap();
         assert_eq!(values(&node.partition, 0).await, expected);
     }
 }

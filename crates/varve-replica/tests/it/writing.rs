@@ -47,7 +47,7 @@ async fn acks_none_does_not_wait() {
     let produced =
         within(partition.produce(Produce { acks: Acks::None, ..produce(batch(&["x"])) })).await.unwrap();
     assert_eq!(produced.first_offset, None);
-    within(partition.wait_committed(Offset::new(1))).await.unwrap();
+    within(partition.follow().wait_for_high_watermark(Offset::new(1))).await.unwrap();
     assert_eq!(values(&partition, 0).await, ["x"]);
 }
 

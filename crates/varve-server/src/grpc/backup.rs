@@ -132,7 +132,7 @@ impl BackupService for BackupApi {
                 rename: request.rename.as_deref().map(TopicName::new).transpose()?,
                 at: request.until_time.map(|time| from_proto_time("until_time", &time)).transpose()?,
                 replication_factor: request.replication_factor,
-                retention: request.retention_ms.map(retention),
+                retention_ms: request.retention_ms,
             };
             let restored = broker.restore(&ctx, request, &progress).await?;
             let topics = restored.topics.into_iter().map(|topic| v1::RestoredTopic {
@@ -163,7 +163,7 @@ impl BackupService for BackupApi {
                 source: TopicName::new(&request.source)?,
                 name: TopicName::new(&request.name)?,
                 at: request.until_time.map(|time| from_proto_time("until_time", &time)).transpose()?,
-                retention: request.retention_ms.map(retention),
+                retention_ms: request.retention_ms,
             };
             let branched = broker.branch_topic(&ctx, request, &progress).await?;
             let mut topic = describe(&branched.topic, broker.describe(&branched.topic));
@@ -251,11 +251,6 @@ impl BackupApi {
 
 fn store_url(text: &str) -> Result<StoreUrl, ApiError> {
     text.parse().map_err(|error| invalid("store", error))
-}
-
-/// The retention in milliseconds; `None` retains everything.
-fn retention(ms: u64) -> Option<u64> {
-    Some(ms).filter(|ms| *ms > 0)
 }
 
 fn progress_to_proto(progress: &BackupProgress) -> v1::BackupProgress {

@@ -96,13 +96,23 @@ impl BookApi {
         budget: &ClientBudget,
     ) -> Result<log_v1::ConsumeResponse, ApiError> {
         let target = self.partition().await?;
-        // At the tail, the book's server returns an error, and not an empty response as `varve.v1` does.
-        let from = FetchRequest::from_offset(Offset::new(offset), OutOfRange::RefuseTail);
-        let request = FetchRequest { records_max: Some(1), ..from };
-        let piece = self.broker.fetch(ctx, &target, &request, Duration::ZERO, budget).await?;
-        match piece.records.into_iter().next() {
-            Some(record) => Ok(consume_response(record)),
-            None => Err(ApiError::new(Reason::OffsetBeyondTail, format!("offset out of range: {offset}"))),
+        let mut next = Offset::new(offset);
+        loop {
+            // At the tail, the book's server returns an error, and not an empty response as `varve.v1` does.
+            let from = FetchRequest::from_offset(next, OutOfRange::RefuseTail);
+            let request = FetchRequest { records_max: Some(1), ..from };
+            let piece = self.broker.fetch(ctx, &target, &request, Duration::ZERO, budget).await?;
+            match piece.records.into_iter().next() {
+                Some(record) => return Ok(consume_response(record)),
+                // The read has passed aborted records.
+                None if piece.next_offset > next => next = piece.next_offset,
+                None => {
+                    return Err(ApiError::new(
+                        Reason::OffsetBeyondTail,
+                        format!("offset out of range: {offset}"),
+                    ));
+                }
+            }
         }
     }
 

@@ -350,7 +350,10 @@ impl ClusterService for ClusterApi {
     ) -> Answer<v1::CheckAccessResponse> {
         handle(&self.broker, request, |ctx, request| async move {
             if request.object.is_empty() {
-                return Err(invalid("object", "use a topic, group:NAME, or * for the cluster"));
+                return Err(invalid(
+                    "object",
+                    "use a topic, group:NAME, transaction:NAME, or * for the cluster",
+                ));
             }
             let Principal::Subject(caller) = &ctx.principal else {
                 return Ok(v1::CheckAccessResponse { decisions: everything_allowed(), ..Default::default() });
@@ -512,6 +515,7 @@ pub(super) fn describe(topic: &Topic, partitions: Vec<PartitionDescription>) -> 
         failed: partition.failed.into_iter().map(NodeId::get).collect(),
         log_start_offset: partition.size.map(|(_, size)| size.log_start_offset.get()),
         high_watermark: partition.size.map(|(_, size)| size.high_watermark.get()),
+        last_stable_offset: partition.size.map(|(_, size)| size.last_stable_offset.get()),
         size_bytes: partition.size.map(|(_, size)| size.size_bytes),
         seen_by: partition.size.map(|(node, _)| node.get()),
         archive: partition.size.and_then(|(_, size)| archive(size)),

@@ -11,8 +11,8 @@ use varve_broker::fetch::{FetchRequest, FetchedRecord, OutOfRange, Piece, ReadSt
 use varve_broker::{Broker, Principal, RequestContext};
 use varve_controller::{FeatureLevel, NodeState};
 use varve_env::telemetry::TraceContext;
-use varve_replica::{Consistency, Start};
-use varve_types::{ApiError, NodeId, Offset, Reason, Timestamp};
+use varve_replica::{Consistency, Isolation, Start};
+use varve_types::{ApiError, NodeId, Offset, ProducerEpoch, ProducerId, Reason, Timestamp};
 
 /// The result of an RPC.
 pub(super) type Answer<T> = Result<Response<T>, Status>;
@@ -55,6 +55,21 @@ pub(super) fn from_proto_time(field: &str, time: &prost_types::Timestamp) -> Res
     Ok(Timestamp::new(ms))
 }
 
+/// Converts the id and epoch in this field of a request. Refuses negative numbers: in a batch, -1 stands for a missing
+/// producer.
+pub(super) fn producer_from_proto(
+    field: &str,
+    id: i64,
+    epoch: i32,
+) -> Result<(ProducerId, ProducerEpoch), ApiError> {
+    let epoch = i16::try_from(epoch).ok().filter(|epoch| *epoch >= 0);
+    let epoch = epoch.ok_or_else(|| invalid(&format!("{field}.producer_epoch"), "it must be 0 to 32767"))?;
+    if id < 0 {
+        return Err(invalid(&format!("{field}.producer_id"), "it must not be negative"));
+    }
+    Ok((ProducerId::new(id), ProducerEpoch::new(epoch)))
+}
+
 pub(super) fn fetch_request(request: &v1::ConsumeRequest) -> Result<FetchRequest, ApiError> {
     let from = request.from.unwrap_or_default();
     let at = match from.start {
@@ -68,10 +83,16 @@ pub(super) fn fetch_request(request: &v1::ConsumeRequest) -> Result<FetchRequest
         Ok(v1::ReadFormat::Batches) => true,
         Err(_) => return Err(invalid("format", format!("{} is not a known value", request.format))),
     };
+    let isolation = match v1::ReadIsolation::try_from(request.isolation) {
+        Ok(v1::ReadIsolation::Unspecified | v1::ReadIsolation::Committed) => Isolation::ReadCommitted,
+        Ok(v1::ReadIsolation::Uncommitted) => Isolation::ReadUncommitted,
+        Err(_) => return Err(invalid("isolation", format!("{} is not a known value", request.isolation))),
+    };
     let start = ReadStart {
         at,
         out_of_range: if from.clamp { OutOfRange::Clamp } else { OutOfRange::Refuse },
         consistency: consistency_from_proto(request.consistency)?,
+        isolation,
         min_offset: request.min_applied_offset.map(Offset::new),
     };
     let bounds = request.bounds.unwrap_or_default();
@@ -105,16 +126,19 @@ pub(super) fn consume_response(piece: Piece) -> v1::ConsumeResponse {
         create_time: Some(to_proto_time(record.timestamp)),
         append_time: Some(to_proto_time(append_time)),
     };
-    let batches = piece.batches.into_iter().map(|stored| v1::EncodedBatch {
-        append_time: Some(to_proto_time(stored.append_time)),
-        data: stored.batch.into_bytes(),
-    });
+    // `next_offset` passes the markers.
+    let batches =
+        piece.batches.into_iter().filter(|stored| !stored.batch.is_marker()).map(|stored| v1::EncodedBatch {
+            append_time: Some(to_proto_time(stored.append_time)),
+            data: stored.batch.into_bytes(),
+        });
     v1::ConsumeResponse {
         records: piece.records.into_iter().map(record).collect(),
         batches: batches.collect(),
         next_offset: piece.next_offset.get(),
         log_start_offset: piece.log_start_offset.get(),
         high_watermark: piece.high_watermark.get(),
+        last_stable_offset: piece.last_stable_offset.get(),
     }
 }
 

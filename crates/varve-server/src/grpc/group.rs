@@ -16,10 +16,12 @@ use varve_broker::groups::{
     MemberHeartbeat, NamedPartition, PartitionLag, PartitionOffset,
 };
 use varve_broker::topics::TopicPartition;
+use varve_broker::transactions::Protocol;
 use varve_controller::PARTITIONS_MAX;
 use varve_types::{ApiError, Offset, Reason, TopicId, TopicName, meta};
 
 use super::convert::{Answer, handle, to_proto_time};
+use super::transaction::transactional_producer;
 use crate::security::ConnectInfo;
 
 /// The session timeout of a member that does not request one.
@@ -97,8 +99,14 @@ impl GroupService for GroupApi {
         request: Request<v1::CommitOffsetsRequest>,
     ) -> Answer<v1::CommitOffsetsResponse> {
         handle(&self.broker, request, |ctx, request| async move {
-            let v1::CommitOffsetsRequest { group, member_id, member_epoch: epoch, sequence, offsets } =
-                request;
+            let v1::CommitOffsetsRequest {
+                group,
+                member_id,
+                member_epoch: epoch,
+                sequence,
+                offsets,
+                transactional_producer: producer,
+            } = request;
             let member = (!member_id.is_empty()).then(|| CommittingMember {
                 member: member_id.into(),
                 epoch,
@@ -117,7 +125,23 @@ impl GroupService for GroupApi {
                 })
             };
             let offsets = offsets.into_iter().map(offset).collect::<Result<Vec<_>, ApiError>>()?;
-            let refused = self.broker.commit_offsets(&ctx, &group, member, offsets).await?;
+            let broker = &self.broker;
+            let refused = match producer {
+                None => broker.commit_offsets(&ctx, &group, member, offsets).await?,
+                Some(producer) => {
+                    let producer = transactional_producer("transactional_producer", producer)?;
+                    broker
+                        .commit_offsets_in_transaction(
+                            &ctx,
+                            &producer,
+                            Protocol::New,
+                            &group,
+                            member,
+                            offsets,
+                        )
+                        .await?
+                }
+            };
             let refused = refused.into_iter().map(|(topic, partition, error)| v1::RefusedOffset {
                 topic: topic.to_string(),
                 partition,
@@ -135,7 +159,9 @@ impl GroupService for GroupApi {
     ) -> Answer<v1::FetchOffsetsResponse> {
         handle(&self.broker, request, |ctx, request| async move {
             let partitions = partitions_from_proto(&request.partitions)?;
-            let offsets = self.broker.fetch_offsets(&ctx, &request.group, &partitions).await?;
+            let offsets = self.broker.fetch_stable_offsets(&ctx, &request.group, &partitions).await?;
+            let offsets = offsets.into_iter().map(|(target, committed)| Ok((target, committed?)));
+            let offsets = offsets.collect::<Result<Vec<_>, ApiError>>()?;
             let offset = |(target, committed): (TopicPartition, CommittedOffset)| v1::GroupOffset {
                 topic: target.topic.name.to_string(),
                 partition: target.partition,

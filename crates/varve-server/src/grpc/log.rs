@@ -185,6 +185,7 @@ impl LogService for LogApi {
             Ok(v1::GetTailResponse {
                 log_start_offset: tail.log_start_offset.get(),
                 high_watermark: tail.high_watermark.get(),
+                last_stable_offset: tail.last_stable_offset.get(),
                 term: tail.term.get(),
                 log_start_time: tail.log_start_time.map(to_proto_time),
                 last_append_time: tail.last_append_time.map(to_proto_time),

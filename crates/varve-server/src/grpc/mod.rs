@@ -1,7 +1,7 @@
 //! The gRPC front end: decodes requests, calls the broker, and encodes the results.
 //!
-//! - `log`, `cluster`, `group`, `backup`, `debug`, `health`, `reflection`: the services. `book`: the service of the book
-//!   *Distributed Services with Go*. `produce`: the produce requests of `log` and `book`.
+//! - `log`, `cluster`, `group`, `transaction`, `backup`, `debug`, `health`, `reflection`: the services. `book`: the service
+//!   of the book *Distributed Services with Go*. `produce`: the produce requests of `log` and `book`.
 //! - `convert`: messages from and to the types of the broker.
 //! - `services`: finds the service of a request. `gate`: answers while the node starts, and if a request is for another
 //!   cluster.
@@ -29,6 +29,7 @@ mod record_counter;
 mod reflection;
 mod server;
 mod services;
+mod transaction;
 
 pub(crate) use client::GrpcClusterClient;
 pub(crate) use debug::DebugApi;
@@ -45,6 +46,7 @@ use varve_api::v1::cluster_service_server::ClusterServiceServer;
 use varve_api::v1::debug_service_server::DebugServiceServer;
 use varve_api::v1::group_service_server::GroupServiceServer;
 use varve_api::v1::log_service_server::LogServiceServer;
+use varve_api::v1::transaction_service_server::TransactionServiceServer;
 use varve_broker::cluster::ControllerRecovery;
 use varve_broker::{Broker, MemoryBudget, Shutdown};
 
@@ -83,6 +85,8 @@ pub(crate) fn services(
     let backup = BackupServiceServer::new(backup::BackupApi { broker: Arc::clone(broker) });
     let book = LogServer::new(book::BookApi { broker: Arc::clone(broker), metrics: metrics.clone() });
     let group = GroupServiceServer::new(group::GroupApi { broker: Arc::clone(broker) });
+    let transaction =
+        TransactionServiceServer::new(transaction::TransactionApi { broker: Arc::clone(broker) });
     let book = book::BookService(book.max_decoding_message_size(MESSAGE_BYTES_MAX));
     let budget = &broker.produce_budget;
     Services::default()
@@ -99,6 +103,7 @@ pub(crate) fn services(
             responses,
             GROUP_REQUEST_BYTES_MAX,
         ))
+        .with(Admission::new(transaction, budget, responses, REQUEST_BYTES_MAX))
         .with(Admission::new(backup, budget, responses, REQUEST_BYTES_MAX))
         .with(DebugServiceServer::new(debug).max_decoding_message_size(REQUEST_BYTES_MAX))
         .with(Admission::new(book, budget, responses, REQUEST_BYTES_MAX))

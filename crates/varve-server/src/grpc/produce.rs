@@ -14,28 +14,41 @@ use tokio::time::{Instant, sleep};
 use tonic::Status;
 use varve_api::status::from_status;
 use varve_api::v1;
+use varve_authz::Action;
 use varve_broker::error::{build_error, invalid, push_error};
 use varve_broker::limits::{STREAM_BATCH_BYTES_MIN, STREAM_BYTES_IN_FLIGHT_MAX};
 use varve_broker::produce::{PendingProduce, ProduceSession};
 use varve_broker::topics::TopicPartition;
+use varve_broker::transactions::{Protocol, TransactionalProducer};
 use varve_broker::{Broker, Effort, MemoryPermit, RequestContext, Shutdown};
 use varve_env::telemetry::TraceContext;
 use varve_replica::{Acks, Produce, Produced};
 use varve_types::{
-    ApiError, BATCH_BYTES_MAX, Batch, BatchBuilder, Compression, HeaderRef, Limits, Offset, ProducerEpoch,
-    ProducerId, Sequence, Timestamp,
+    ApiError, BATCH_BYTES_MAX, Batch, BatchBuilder, Compression, HeaderRef, Limits, Offset, Reason, Sequence,
+    Timestamp, TransactionNumber,
 };
 
 use super::admission::MessagePermits;
-use super::convert::{from_proto_time, to_proto_time};
+use super::convert::{from_proto_time, producer_from_proto, to_proto_time};
 use crate::limits::{DRAIN_PAUSE, DRAIN_READ_MAX};
 use crate::telemetry::RpcMetrics;
+use crate::verified_producers::VerifiedProducers;
 
 /// Checks that the caller may produce, finds the partition, and makes the records a batch. Creates a missing topic, if
-/// the node does that and the caller may.
+/// the node does that and the caller may. Adds the partition to the batch's transaction, if it has one.
 pub(super) async fn produce_request(
     broker: &Broker,
     ctx: &RequestContext,
+    request: v1::ProduceRequest,
+) -> Result<(TopicPartition, Produce), ApiError> {
+    check_request(broker, ctx, &mut VerifiedProducers::default(), request).await
+}
+
+/// As [`produce_request`], with the producers that earlier batches of a stream have verified.
+async fn check_request(
+    broker: &Broker,
+    ctx: &RequestContext,
+    verified: &mut VerifiedProducers,
     request: v1::ProduceRequest,
 ) -> Result<(TopicPartition, Produce), ApiError> {
     let acks = match v1::Acks::try_from(request.acks) {
@@ -60,6 +73,7 @@ pub(super) async fn produce_request(
     };
     let target = topic.partition(partition)?;
     let expected_offset = request.expected_offset.map(Offset::new);
+    let is_transactional = !request.transactional_id.is_empty();
     let batch = match (request.records.is_empty(), request.encoded_batch.is_empty()) {
         (true, true) => Err(invalid("records", "give records or an encoded batch")),
         (false, false) => Err(invalid("encoded_batch", "give records or an encoded batch, not both")),
@@ -72,11 +86,60 @@ pub(super) async fn produce_request(
             let now = Timestamp::new(broker.env.clock.now_unix_ms());
             // An empty record takes time too, about as much as one of 64 bytes.
             let effort = Effort::Plain(request.records.iter().map(|record| 64 + record_bytes(record)).sum());
-            let build = move || build_batch(&request.records, request.producer, limits, now);
+            let build =
+                move || build_batch(&request.records, request.producer, is_transactional, limits, now);
             broker.cpu_pool.run(ctx, effort, build).await
         }
     }?;
-    Ok((target, Produce { batch, expected_offset, acks, accept_unknown_producer: false, trace }))
+    let transaction = match is_transactional || batch.is_transactional() {
+        // Boxed, so that other batches do not pay for the size of this future.
+        true => {
+            Box::pin(join_transaction(broker, ctx, verified, &request.transactional_id, &target, &batch))
+                .await?
+        }
+        false => None,
+    };
+    Ok((target, Produce { batch, expected_offset, acks, accept_unknown_producer: false, transaction, trace }))
+}
+
+/// Adds a partition to the transaction of a batch, and returns its number. Returns `None` if the transaction is already
+/// open there and its producer is verified. Later batches of a stream wait meanwhile, so they keep their order.
+async fn join_transaction(
+    broker: &Broker,
+    ctx: &RequestContext,
+    verified: &mut VerifiedProducers,
+    name: &str,
+    target: &TopicPartition,
+    batch: &Batch,
+) -> Result<Option<TransactionNumber>, ApiError> {
+    if name.is_empty() {
+        return Err(invalid("transactional_id", "a transactional batch needs it"));
+    }
+    let Some((id, epoch, _)) = batch.producer().filter(|_| batch.is_transactional()) else {
+        let message = "it needs a producer, or an encoded batch with the transactional bit";
+        return Err(invalid("transactional_id", message));
+    };
+    let producer = TransactionalProducer { name: name.into(), id, epoch };
+    if verified.contains(&producer) && !broker.needs_transaction_number(target, id, epoch) {
+        // The policy may have changed.
+        ctx.transaction_caller(Action::Produce, name).await?;
+        return Ok(None);
+    }
+    // The client has chosen this node for the partition, not for the transaction.
+    let ctx = RequestContext { may_forward: true, ..ctx.clone() };
+    match broker.add_to_transaction(&ctx, &producer, &[target.id()], Protocol::New).await {
+        Ok(number) => {
+            verified.insert(&producer);
+            Ok(Some(number))
+        }
+        // The client would take `NOT_LEADER` or `COMMIT_UNKNOWN` for news about its partition and its batch.
+        Err(error) if error.retryable(true) => {
+            let message =
+                format!("cannot add {target} to the transaction of {name:?} now: {}", error.message);
+            Err(ApiError::new(Reason::TransactionBusy, message))
+        }
+        Err(error) => Err(error),
+    }
 }
 
 /// The trace that a batch names, or the first of its records.
@@ -91,13 +154,17 @@ fn trace_of_batch(request: &v1::ProduceRequest) -> Option<TraceContext> {
 fn build_batch(
     records: &[v1::ProduceRecord],
     producer: Option<v1::ProducerState>,
+    is_transactional: bool,
     limits: Limits,
     now: Timestamp,
 ) -> Result<Batch, ApiError> {
     let mut builder = BatchBuilder::with_limits(Compression::None, limits);
     if let Some(producer) = producer {
-        let (id, epoch, first) = producer_state(&producer)?;
-        builder.producer(id, epoch, first);
+        let (id, epoch) = producer_from_proto("producer", producer.producer_id, producer.producer_epoch)?;
+        if producer.first_sequence < 0 {
+            return Err(invalid("producer.first_sequence", "it must not be negative"));
+        }
+        builder.producer(id, epoch, Sequence::new(producer.first_sequence)).transactional(is_transactional);
     }
     let mut headers = Vec::new();
     for record in records {
@@ -113,21 +180,6 @@ fn build_batch(
             .map_err(|error| push_error(error, size_bytes + record_bytes(record), BATCH_BYTES_MAX))?;
     }
     builder.build().map_err(|error| build_error(&error))
-}
-
-/// Refuses negative numbers: in a batch, -1 stands for a missing producer.
-fn producer_state(producer: &v1::ProducerState) -> Result<(ProducerId, ProducerEpoch, Sequence), ApiError> {
-    let epoch = i16::try_from(producer.producer_epoch).ok().filter(|epoch| *epoch >= 0);
-    let epoch = epoch.ok_or_else(|| invalid("producer.producer_epoch", "it must be 0 to 32767"))?;
-    if producer.producer_id < 0 {
-        return Err(invalid("producer.producer_id", "it must not be negative"));
-    }
-    if producer.first_sequence < 0 {
-        return Err(invalid("producer.first_sequence", "it must not be negative"));
-    }
-    let id = ProducerId::new(producer.producer_id);
-    let first = Sequence::new(producer.first_sequence);
-    Ok((id, ProducerEpoch::new(epoch), first))
 }
 
 fn record_bytes(record: &v1::ProduceRecord) -> usize {
@@ -231,6 +283,7 @@ impl BatchReader {
         S: Stream<Item = Result<v1::ProduceStreamRequest, Status>> + Send,
     {
         let mut batches = pin!(batches);
+        let mut verified = VerifiedProducers::default();
         let mut last_id = None;
         let mut draining_since = None;
         loop {
@@ -255,7 +308,7 @@ impl BatchReader {
             }
             last_id = Some(request_id);
             let request = batch.unwrap_or_default();
-            let checked = produce_request(&self.broker, &self.ctx, request).await;
+            let checked = check_request(&self.broker, &self.ctx, &mut verified, request).await;
             let size_bytes = checked.as_ref().map_or(0, |(_, produce)| produce.batch.size_bytes());
             // From now on, only the size of the batch counts.
             let surplus = BATCH_BYTES_MAX.saturating_sub(size_bytes.max(STREAM_BATCH_BYTES_MIN));

@@ -62,6 +62,9 @@ fn operations_by_action(object: Object<'_>) -> &'static [(Action, &'static [Oper
             (Action::Delete, &[Operation::Delete]),
             (Action::Describe, &[Operation::Describe, Operation::DescribeConfigs]),
         ],
+        Object::Transaction(_) => {
+            &[(Action::Produce, &[Operation::Write]), (Action::Describe, &[Operation::Describe])]
+        }
         Object::Cluster => &[
             (Action::Produce, &[Operation::IdempotentWrite]),
             (Action::Create, &[Operation::Create]),

@@ -1,6 +1,6 @@
 //! Errors in Kafka's protocol, and their codes for the reasons of Varve's errors.
 
-use varve_kafka::ErrorCode;
+use varve_kafka::{ApiKey, ErrorCode};
 use varve_types::{ApiError, Reason, meta};
 
 /// The error of a request. Some of Kafka's codes have no [`Reason`].
@@ -37,6 +37,9 @@ pub(super) fn code(error: &ApiError) -> ErrorCode {
         Reason::PermissionDenied => match error.get(meta::OBJECT) {
             Some("*") => ErrorCode::CLUSTER_AUTHORIZATION_FAILED,
             Some(object) if object.starts_with("group:") => ErrorCode::GROUP_AUTHORIZATION_FAILED,
+            Some(object) if object.starts_with("transaction:") => {
+                ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED
+            }
             _ => ErrorCode::TOPIC_AUTHORIZATION_FAILED,
         },
         reason => code_of_reason(reason),
@@ -70,6 +73,12 @@ fn code_of_reason(reason: Reason) -> ErrorCode {
         Reason::UnknownMember => ErrorCode::UNKNOWN_MEMBER_ID,
         Reason::StaleMemberEpoch => ErrorCode::FENCED_MEMBER_EPOCH,
         Reason::MemberReplaced => ErrorCode::FENCED_INSTANCE_ID,
+        Reason::TransactionBusy => ErrorCode::CONCURRENT_TRANSACTIONS,
+        Reason::TransactionState => ErrorCode::INVALID_TXN_STATE,
+        Reason::TransactionalIdUnknown => ErrorCode::INVALID_PRODUCER_ID_MAPPING,
+        Reason::TransactionTimeoutInvalid => ErrorCode::INVALID_TRANSACTION_TIMEOUT,
+        Reason::TransactionNotFound => ErrorCode::TRANSACTIONAL_ID_NOT_FOUND,
+        Reason::OffsetsPending => ErrorCode::UNSTABLE_OFFSET_COMMIT,
         Reason::UserNotFound => ErrorCode::RESOURCE_NOT_FOUND,
         Reason::ChangeRefused | Reason::Quota => ErrorCode::POLICY_VIOLATION,
         Reason::DiskFull
@@ -132,15 +141,72 @@ pub(super) fn coordinator_code(error: &ApiError) -> ErrorCode {
     }
 }
 
+/// The code for a request of a transactional producer. For `Produce`, it applies to the answer of the transaction's
+/// coordinator.
+///
+/// The code determines whether the client repeats the request, aborts its transaction, or stops. Clients stop after most
+/// codes that they do not expect, so the codes follow Kafka's for each API and version.
+pub(super) fn transaction_code(error: &ApiError, api: ApiKey, version: i16) -> ErrorCode {
+    use ApiKey::{AddOffsetsToTxn, AddPartitionsToTxn, EndTxn, InitProducerId, Produce, TxnOffsetCommit};
+    let code = match coordinator_code(error) {
+        // After UNKNOWN_SERVER_ERROR, clients do not know the outcome. Each of these requests can safely be repeated.
+        ErrorCode::UNKNOWN_SERVER_ERROR
+        | ErrorCode::REQUEST_TIMED_OUT
+        | ErrorCode::NETWORK_EXCEPTION
+        | ErrorCode::KAFKA_STORAGE_ERROR => ErrorCode::COORDINATOR_NOT_AVAILABLE,
+        code => code,
+    };
+    match (code, api, version) {
+        // KIP-588.
+        (ErrorCode::INVALID_PRODUCER_EPOCH, InitProducerId, 4..)
+        | (ErrorCode::INVALID_PRODUCER_EPOCH, AddPartitionsToTxn | AddOffsetsToTxn | EndTxn, 2..) => {
+            ErrorCode::PRODUCER_FENCED
+        }
+        // The transaction does not contain the partition or the group (KIP-890).
+        (ErrorCode::INVALID_TXN_STATE, Produce, 11..)
+        | (ErrorCode::INVALID_TXN_STATE, TxnOffsetCommit, 4..) => ErrorCode::TRANSACTION_ABORTABLE,
+        // Clients send the batch again, and do not look for another leader of the partition.
+        (
+            ErrorCode::CONCURRENT_TRANSACTIONS
+            | ErrorCode::NOT_COORDINATOR
+            | ErrorCode::COORDINATOR_NOT_AVAILABLE,
+            Produce,
+            _,
+        ) => ErrorCode::NOT_ENOUGH_REPLICAS,
+        // Not all clients expect CONCURRENT_TRANSACTIONS here.
+        (ErrorCode::CONCURRENT_TRANSACTIONS, TxnOffsetCommit, ..=1) => ErrorCode::COORDINATOR_NOT_AVAILABLE,
+        (ErrorCode::CONCURRENT_TRANSACTIONS, TxnOffsetCommit, _) => ErrorCode::COORDINATOR_LOAD_IN_PROGRESS,
+        (ErrorCode::FENCED_MEMBER_EPOCH, TxnOffsetCommit, _) => ErrorCode::ILLEGAL_GENERATION,
+        (code, ..) => code,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// The dialogue with Kafka in the integration tests cannot cause these errors.
+    #[test]
+    fn transactional_producers_repeat_requests_after_temporary_errors() {
+        let code = |reason, api, version| transaction_code(&ApiError::new(reason, ""), api, version).0;
+        for reason in [Reason::NotLeader, Reason::Deadline, Reason::Unreachable, Reason::Internal] {
+            assert_eq!(code(reason, ApiKey::Produce, 12), 19, "{reason}");
+            for api in [ApiKey::InitProducerId, ApiKey::EndTxn, ApiKey::TxnOffsetCommit] {
+                assert!(matches!(code(reason, api, 0), 15 | 16), "{reason}, {api:?}");
+            }
+        }
+        assert_eq!(code(Reason::TransactionBusy, ApiKey::EndTxn, 5), 51);
+        assert_eq!(code(Reason::TransactionBusy, ApiKey::Produce, 12), 19);
+        assert_eq!(code(Reason::TransactionBusy, ApiKey::TxnOffsetCommit, 1), 15);
+        assert_eq!(code(Reason::TransactionBusy, ApiKey::TxnOffsetCommit, 5), 14);
+    }
 
     #[test]
     fn refusals_tell_topics_groups_and_the_cluster_apart() {
         let denied = |object| code(&ApiError::new(Reason::PermissionDenied, "no").with(meta::OBJECT, object));
         assert_eq!(denied("events"), ErrorCode::TOPIC_AUTHORIZATION_FAILED);
         assert_eq!(denied("group:billing"), ErrorCode::GROUP_AUTHORIZATION_FAILED);
+        assert_eq!(denied("transaction:payments"), ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED);
         assert_eq!(denied("*"), ErrorCode::CLUSTER_AUTHORIZATION_FAILED);
     }
 

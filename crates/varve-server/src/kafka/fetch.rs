@@ -16,12 +16,13 @@ use varve_kafka::{
     ErrorCode, FetchPartition, FetchRequest, FetchResponse, FetchTopic, FetchablePartitionResponse,
     FetchableTopicResponse, LeaderIdAndEpoch, NodeEndpoint,
 };
-use varve_replica::FollowerState;
+use varve_replica::{FollowerState, Isolation};
 use varve_storage::StoredBatch;
 use varve_types::{ApiError, NodeId, Offset, Reason, Term, meta};
 
 use super::connection::{EncodedAnswer, PendingAnswer, decode, wait};
 use super::error::fetch_code;
+use super::offsets::isolation_of;
 use super::produce::current_leader;
 use super::{Call, SeenPartitions, int32, int64, partition_number, serve_items, unsigned};
 use crate::limits::KAFKA_FETCH_ANSWER_BYTES_MAX;
@@ -71,7 +72,8 @@ async fn fetch(call: &Call, mut request: FetchRequest) -> (FetchResponse, Option
     request.forgotten_topics_data = Vec::new();
     let deadline = Instant::now() + wait(request.max_wait_ms, WAIT_MAX);
     let bytes_min = usize::try_from(request.min_bytes).unwrap_or_default();
-    let (topics, mut reads) = begin_reads(call, request.topics, &request.rack_id).await;
+    let isolation = isolation_of(request.isolation_level);
+    let (topics, mut reads) = begin_reads(call, request.topics, &request.rack_id, isolation).await;
     let first = first_to_read(&*call.broker().env.entropy, reads.len());
     reads.rotate_left(first);
     let memory = read_records(call, &mut reads, bytes_min, request.max_bytes, deadline).await;
@@ -80,7 +82,8 @@ async fn fetch(call: &Call, mut request: FetchRequest) -> (FetchResponse, Option
     let mut reads = reads.into_iter();
     for RequestedTopic { name, topic_id, partition_count } in topics {
         let reads = reads.by_ref().take(partition_count);
-        let partitions = reads.map(|read| read.finish(call, &mut response.node_endpoints)).collect();
+        let partitions =
+            reads.map(|read| read.finish(call, isolation, &mut response.node_endpoints)).collect();
         response.responses.push(FetchableTopicResponse { topic: name, topic_id, partitions });
     }
     response.node_endpoints.sort_by_key(|node| node.node_id);
@@ -105,6 +108,7 @@ async fn begin_reads(
     call: &Call,
     mut topics: Vec<FetchTopic>,
     rack: &str,
+    isolation: Isolation,
 ) -> (Vec<RequestedTopic>, Vec<PartitionRead>) {
     let mut seen = SeenPartitions::default();
     topics.retain_mut(|FetchTopic { topic, topic_id, partitions }| {
@@ -123,7 +127,7 @@ async fn begin_reads(
         requested.push(RequestedTopic { name, topic_id, partition_count: partitions.len() });
         wanted.extend(partitions.into_iter().map(|partition| (found.clone(), partition)));
     }
-    let begin = |(topic, partition)| PartitionRead::begin(call, topic, partition, rack);
+    let begin = |(topic, partition)| PartitionRead::begin(call, topic, partition, rack, isolation);
     (requested, serve_items(wanted, begin).await)
 }
 
@@ -161,7 +165,9 @@ async fn read_records(
         let is_complete = memory.used_bytes() >= bytes_min
             || memory.bytes_left() == 0
             || memory.is_full()
-            || reads.iter().any(PartitionRead::is_urgent);
+            || reads.iter().any(PartitionRead::is_urgent)
+            // Aborted records add almost nothing to the answer, and there may always be more of them to read.
+            || Instant::now() >= deadline;
         if is_complete || reads.is_empty() || !wait_for_records(call, reads, deadline).await {
             return memory.into_permit();
         }
@@ -239,11 +245,13 @@ impl PartitionRead {
         topic: Result<Arc<Topic>, ApiError>,
         request: FetchPartition,
         rack: &str,
+        isolation: Isolation,
     ) -> Self {
         let target = topic.and_then(|topic| topic.partition(partition_number(request.partition)));
         let (target, state) = match target {
             Ok(target) => {
-                let state = open(call, &target, &request, rack).await.unwrap_or_else(State::Failed);
+                let state =
+                    open(call, &target, &request, rack, isolation).await.unwrap_or_else(State::Failed);
                 (Some(target), state)
             }
             Err(error) => (None, State::Failed(error)),
@@ -282,7 +290,12 @@ impl PartitionRead {
         }
     }
 
-    fn finish(self, call: &Call, endpoints: &mut Vec<NodeEndpoint>) -> FetchablePartitionResponse {
+    fn finish(
+        self,
+        call: &Call,
+        isolation: Isolation,
+        endpoints: &mut Vec<NodeEndpoint>,
+    ) -> FetchablePartitionResponse {
         let partition_index = self.index;
         let failed = |error_code, current_leader: LeaderIdAndEpoch| FetchablePartitionResponse {
             partition_index,
@@ -294,12 +307,12 @@ impl PartitionRead {
         match self.state {
             State::Open(reader) => {
                 let piece = Piece { batches: self.batches, ..reader.empty_piece() };
-                let high_watermark = int64(piece.high_watermark.get());
                 FetchablePartitionResponse {
                     partition_index,
-                    high_watermark,
-                    // They are equal, because there are no transactions.
-                    last_stable_offset: high_watermark,
+                    high_watermark: int64(piece.high_watermark.get()),
+                    last_stable_offset: int64(piece.last_stable_offset.get()),
+                    // The replica has left out their records.
+                    aborted_transactions: (isolation == Isolation::ReadCommitted).then(Vec::new),
                     log_start_offset: int64(piece.log_start_offset.get()),
                     records: piece.batches.into_iter().map(|stored| stored.batch.into_bytes()).collect(),
                     ..Default::default()
@@ -337,6 +350,7 @@ async fn open(
     target: &TopicPartition,
     request: &FetchPartition,
     rack: &str,
+    isolation: Isolation,
 ) -> Result<State, ApiError> {
     let broker = call.broker();
     let ctx = call.without_forwarding();
@@ -361,7 +375,8 @@ async fn open(
         // The router knows the error for a partition that is led elsewhere, or not at all.
         _ => broker.leader_of(&ctx, target).await? == this,
     };
-    let read = ReadRequest { as_batches: true, ..ReadRequest::from_offset(offset, OutOfRange::Refuse) };
+    let mut read = ReadRequest { as_batches: true, ..ReadRequest::from_offset(offset, OutOfRange::Refuse) };
+    read.start.isolation = isolation;
     let reader = match broker.open_reader(&ctx, target, &read).await {
         Err(error) if !is_leader => {
             // The replica lags behind, was moved to another node, or has already deleted the records. The client is
@@ -378,14 +393,11 @@ async fn open(
         }
         opened => opened?,
     };
-    if !is_leader && broker.leader_and_term(target).is_none() {
-        let end = reader.empty_piece();
-        if end.next_offset >= end.high_watermark {
-            // This replica may be cut off, while the leader has more records. After this error, clients return to the
-            // leader. Otherwise they would stay here until they ask it again, for Java's consumer after 5 minutes.
-            let message = format!("{target}: this replica has lost its leader");
-            return Err(ApiError::new(Reason::NoLeader, message));
-        }
+    if !is_leader && broker.leader_and_term(target).is_none() && reader.is_at_tail() {
+        // This replica may be cut off, while the leader has more records. After this error, clients return to the
+        // leader. Otherwise they would stay here until they ask it again, for Java's consumer after 5 minutes.
+        let message = format!("{target}: this replica has lost its leader");
+        return Err(ApiError::new(Reason::NoLeader, message));
     }
     Ok(State::Open(Box::new(reader)))
 }

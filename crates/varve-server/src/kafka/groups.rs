@@ -10,15 +10,18 @@ use varve_broker::groups::{
     OFFSET_METADATA_BYTES_MAX, PartitionOffset, Protocol, SyncGroup,
 };
 use varve_broker::topics::TopicPartition;
+use varve_broker::transactions::{self, TransactionalProducer};
 use varve_kafka::{
-    ErrorCode, HeartbeatRequest, HeartbeatResponse, JoinGroupRequest, JoinGroupResponse,
+    ApiKey, ErrorCode, HeartbeatRequest, HeartbeatResponse, JoinGroupRequest, JoinGroupResponse,
     JoinGroupResponseMember, LeaveGroupMember, LeaveGroupMemberResponse, LeaveGroupRequest,
     LeaveGroupResponse, OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
     OffsetCommitResponse, OffsetCommitResponsePartition, OffsetCommitResponseTopic, OffsetFetchRequest,
     OffsetFetchRequestGroup, OffsetFetchRequestTopic, OffsetFetchResponse, OffsetFetchResponseGroup,
     OffsetFetchResponsePartition, OffsetFetchResponseTopic, SyncGroupRequest, SyncGroupResponse,
+    TxnOffsetCommitRequest, TxnOffsetCommitRequestTopic, TxnOffsetCommitResponse,
+    TxnOffsetCommitResponsePartition, TxnOffsetCommitResponseTopic,
 };
-use varve_types::{ApiError, Offset, Reason, TopicId, TopicName};
+use varve_types::{ApiError, Offset, ProducerEpoch, ProducerId, Reason, TopicId, TopicName};
 
 use super::error::coordinator_code;
 use super::{Call, SeenPartitions, distinct, int32, int64, serve_items, unsigned};
@@ -238,9 +241,17 @@ pub(super) async fn commit_offsets(call: Call, request: OffsetCommitRequest) -> 
     for (topic, requested) in topics.iter().zip(&request.topics) {
         let Ok(topic) = topic else { continue };
         for partition in &requested.partitions {
-            match partition_offset(topic, partition) {
+            let index = partition.partition_index;
+            let metadata = partition.committed_metadata.as_deref();
+            match partition_offset(
+                topic,
+                index,
+                partition.committed_offset,
+                partition.committed_leader_epoch,
+                metadata,
+            ) {
                 Ok(offset) => offsets.push(offset),
-                Err(code) => drop(errors.insert((topic.name.clone(), partition.partition_index), code)),
+                Err(code) => drop(errors.insert((topic.name.clone(), index), code)),
             }
         }
     }
@@ -291,21 +302,93 @@ pub(super) async fn commit_offsets(call: Call, request: OffsetCommitRequest) -> 
     OffsetCommitResponse { topics, ..Default::default() }
 }
 
+/// Handles TxnOffsetCommit. From version 5 on, it adds the group to the transaction (KIP-890).
+pub(super) async fn commit_offsets_in_transaction(
+    call: Call,
+    request: TxnOffsetCommitRequest,
+) -> TxnOffsetCommitResponse {
+    let mut errors = BTreeMap::<(String, i32), ErrorCode>::new();
+    let mut offsets = Vec::new();
+    let mut invalid_topics = BTreeMap::new();
+    for requested in &request.topics {
+        let topic = match RequestedTopic::find(&call, &requested.name, [0; 16]) {
+            Ok(topic) => topic,
+            Err(code) => {
+                invalid_topics.insert(requested.name.clone(), code);
+                continue;
+            }
+        };
+        for partition in &requested.partitions {
+            let index = partition.partition_index;
+            let metadata = partition.committed_metadata.as_deref();
+            match partition_offset(
+                &topic,
+                index,
+                partition.committed_offset,
+                partition.committed_leader_epoch,
+                metadata,
+            ) {
+                Ok(offset) => offsets.push(offset),
+                Err(code) => drop(errors.insert((requested.name.clone(), index), code)),
+            }
+        }
+    }
+    let producer = TransactionalProducer {
+        name: request.transactional_id.as_str().into(),
+        id: ProducerId::new(request.producer_id),
+        epoch: ProducerEpoch::new(request.producer_epoch),
+    };
+    let protocol = if call.version >= 5 { transactions::Protocol::New } else { transactions::Protocol::Old };
+    let member = identity(&request.member_id, request.group_instance_id.as_deref());
+    let committed = call.broker().commit_classic_offsets_in_transaction(
+        &call.ctx,
+        (&producer, protocol),
+        &request.group_id,
+        &member,
+        request.generation_id,
+        offsets,
+    );
+    let code = |error: &ApiError| call.transaction_code(error, ApiKey::TxnOffsetCommit);
+    let for_all = match committed.await {
+        Ok(Ok(refused)) => {
+            for (topic, partition, error) in refused {
+                errors.insert((topic.to_string(), int32(partition)), code(&error));
+            }
+            None
+        }
+        Ok(Err(refused)) => Some(ErrorCode(refused.kafka_code())),
+        Err(error) => Some(code(&error)),
+    };
+    let topic = |TxnOffsetCommitRequestTopic { name, partitions }| {
+        let for_topic = for_all.or(invalid_topics.get(&name).copied());
+        let partitions = partitions.iter().map(|partition| {
+            let partition_index = partition.partition_index;
+            let error = for_topic.or_else(|| errors.get(&(name.clone(), partition_index)).copied());
+            TxnOffsetCommitResponsePartition { partition_index, error_code: error.unwrap_or_default() }
+        });
+        TxnOffsetCommitResponseTopic { partitions: partitions.collect(), name }
+    };
+    TxnOffsetCommitResponse { topics: request.topics.into_iter().map(topic).collect(), ..Default::default() }
+}
+
 /// An offset to commit.
 fn partition_offset(
     topic: &RequestedTopic,
-    partition: &OffsetCommitRequestPartition,
+    index: i32,
+    offset: i64,
+    leader_epoch: i32,
+    metadata: Option<&str>,
 ) -> Result<PartitionOffset, ErrorCode> {
-    let metadata = partition.committed_metadata.clone().unwrap_or_default();
+    let metadata = metadata.unwrap_or_default().to_owned();
     if metadata.len() > OFFSET_METADATA_BYTES_MAX {
         return Err(ErrorCode::OFFSET_METADATA_TOO_LARGE);
     }
     Ok(PartitionOffset {
-        target: topic.partition(partition.partition_index).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?,
+        target: topic.partition(index).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?,
         // A negative offset stands for none, as in Kafka: the next consumer begins as it is configured. kafkajs commits
         // one when its offset is out of range, and tools that copy a group do for partitions without an offset.
-        offset: unsigned(partition.committed_offset).map_or(Offset::MAX, Offset::new),
-        leader_epoch: partition.committed_leader_epoch,
+        offset: unsigned(offset).map_or(Offset::MAX, Offset::new),
+        leader_epoch,
         metadata,
     })
 }
@@ -324,18 +407,24 @@ fn commit_code(call: &Call, error: &ApiError) -> ErrorCode {
 }
 
 pub(super) async fn fetch_offsets(call: Call, request: OffsetFetchRequest) -> OffsetFetchResponse {
+    let require_stable = request.require_stable;
     if call.version >= 8 {
         let wanted = distinct(request.groups, |group| group.group_id.clone());
-        let groups = serve_items(wanted, |group| fetch_offsets_of(&call, group)).await;
+        let groups = serve_items(wanted, |group| fetch_offsets_of(&call, group, require_stable)).await;
         return OffsetFetchResponse { groups, ..Default::default() };
     }
-    let (topics, error_code) = fetch_group_offsets(&call, &request.group_id, request.topics).await;
+    let (topics, error_code) =
+        fetch_group_offsets(&call, &request.group_id, request.topics, require_stable).await;
     OffsetFetchResponse { topics, error_code, ..Default::default() }
 }
 
-async fn fetch_offsets_of(call: &Call, group: OffsetFetchRequestGroup) -> OffsetFetchResponseGroup {
+async fn fetch_offsets_of(
+    call: &Call,
+    group: OffsetFetchRequestGroup,
+    require_stable: bool,
+) -> OffsetFetchResponseGroup {
     let OffsetFetchRequestGroup { group_id, topics, .. } = group;
-    let (topics, error_code) = fetch_group_offsets(call, &group_id, topics).await;
+    let (topics, error_code) = fetch_group_offsets(call, &group_id, topics, require_stable).await;
     OffsetFetchResponseGroup { group_id, topics, error_code }
 }
 
@@ -344,14 +433,15 @@ async fn fetch_group_offsets(
     call: &Call,
     group: &str,
     mut wanted: Option<Vec<OffsetFetchRequestTopic>>,
+    require_stable: bool,
 ) -> (Vec<OffsetFetchResponseTopic>, ErrorCode) {
     let mut seen = SeenPartitions::default();
     for OffsetFetchRequestTopic { name, topic_id, partition_indexes } in wanted.iter_mut().flatten() {
         seen.retain_new((name.clone(), *topic_id), partition_indexes, |partition| *partition);
     }
     let found = match &wanted {
-        Some(wanted) => offsets_of_topics(call, group, wanted).await,
-        None => all_offsets(call, group).await,
+        Some(wanted) => offsets_of_topics(call, group, wanted, require_stable).await,
+        None => all_offsets(call, group, require_stable).await,
     };
     match found {
         Ok(topics) => (topics, ErrorCode::NONE),
@@ -366,12 +456,38 @@ async fn fetch_group_offsets(
     }
 }
 
-async fn all_offsets(call: &Call, group: &str) -> Result<Vec<OffsetFetchResponseTopic>, ApiError> {
-    let found = call.broker().fetch_offsets(&call.ctx, group, &[]).await?;
-    let topic = |offsets: &[(TopicPartition, CommittedOffset)]| {
+/// The responses for those of the partitions that have an offset, or with `require_stable` a pending one.
+async fn read_offsets(
+    call: &Call,
+    group: &str,
+    partitions: &[NamedPartition],
+    require_stable: bool,
+) -> Result<Vec<(TopicPartition, OffsetFetchResponsePartition)>, ApiError> {
+    let found = if require_stable {
+        call.broker().fetch_stable_offsets(&call.ctx, group, partitions).await?
+    } else {
+        let found = call.broker().fetch_offsets(&call.ctx, group, partitions).await?;
+        found.into_iter().map(|(target, offset)| (target, Ok(offset))).collect()
+    };
+    let response = |(target, offset): (TopicPartition, Result<CommittedOffset, ApiError>)| {
+        let index = int32(target.partition);
+        match offset {
+            Ok(offset) => (target, fetched_offset(index, &offset)),
+            Err(error) => (target, no_offset(index, call.coordinator_code(&error))),
+        }
+    };
+    Ok(found.into_iter().map(response).collect())
+}
+
+async fn all_offsets(
+    call: &Call,
+    group: &str,
+    require_stable: bool,
+) -> Result<Vec<OffsetFetchResponseTopic>, ApiError> {
+    let found = read_offsets(call, group, &[], require_stable).await?;
+    let topic = |offsets: &[(TopicPartition, OffsetFetchResponsePartition)]| {
         let topic = &offsets.first()?.0.topic;
-        let partitions =
-            offsets.iter().map(|(target, offset)| fetched_offset(int32(target.partition), offset));
+        let partitions = offsets.iter().map(|(_, offset)| offset.clone());
         Some(OffsetFetchResponseTopic {
             name: topic.name.to_string(),
             topic_id: topic.id.into_bytes(),
@@ -386,6 +502,7 @@ async fn offsets_of_topics(
     call: &Call,
     group: &str,
     wanted: &[OffsetFetchRequestTopic],
+    require_stable: bool,
 ) -> Result<Vec<OffsetFetchResponseTopic>, ApiError> {
     call.ctx.authorize_object(Action::Describe, Object::Group(group)).await?;
     learn_topics(call, wanted.iter().map(|topic| topic.topic_id).collect()).await;
@@ -401,14 +518,14 @@ async fn offsets_of_topics(
     let mut offsets = BTreeMap::new();
     // Without partitions, the broker would return all offsets.
     if !partitions.is_empty() {
-        for (target, offset) in call.broker().fetch_offsets(&call.ctx, group, &partitions).await? {
+        for (target, offset) in read_offsets(call, group, &partitions, require_stable).await? {
             offsets.insert((target.topic.name.clone(), int32(target.partition)), offset);
         }
     }
     let topic = |(requested, topic): (_, Result<RequestedTopic, ErrorCode>)| {
         fetched_topic(requested, |index| match &topic {
             Ok(topic) => match offsets.get(&(topic.name.clone(), index)) {
-                Some(offset) => fetched_offset(index, offset),
+                Some(offset) => offset.clone(),
                 None => no_offset(index, ErrorCode::NONE),
             },
             Err(code) => no_offset(index, *code),

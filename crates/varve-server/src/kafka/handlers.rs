@@ -6,7 +6,10 @@ use varve_broker::MemoryPermit;
 use varve_kafka::{ApiKey, Request};
 
 use super::connection::{EncodedAnswer, PendingAnswer, decode};
-use super::{Call, configs, consumer_groups, fetch, group_admin, groups, metadata, offsets, topics, users};
+use super::{
+    Call, configs, consumer_groups, fetch, group_admin, groups, metadata, offsets, topics, transaction_admin,
+    transactions, users,
+};
 
 /// Declares the function that handles each request.
 macro_rules! handlers {
@@ -51,7 +54,14 @@ handlers! {
     ListOffsets => offsets::list_offsets;
     OffsetForLeaderEpoch => offsets::find_epoch_ends;
     DeleteRecords => offsets::delete_records;
-    InitProducerId => super::produce::init_producer_id;
+    InitProducerId => transactions::init_producer_id;
+    AddPartitionsToTxn => transactions::add_partitions;
+    AddOffsetsToTxn => transactions::add_group;
+    EndTxn => transactions::end_transaction;
+    ListTransactions => transaction_admin::list_transactions;
+    DescribeTransactions => transaction_admin::describe_transactions;
+    DescribeProducers => transaction_admin::describe_producers;
+    WriteTxnMarkers => transaction_admin::abort_hanging_transactions;
     CreateTopics => topics::create_topics;
     DeleteTopics => topics::delete_topics;
     CreatePartitions => topics::create_partitions;
@@ -70,6 +80,7 @@ handlers! {
     Heartbeat => groups::heartbeat;
     LeaveGroup => groups::leave_group;
     OffsetCommit => groups::commit_offsets;
+    TxnOffsetCommit => groups::commit_offsets_in_transaction;
     OffsetFetch => groups::fetch_offsets;
     ListGroups => group_admin::list_groups;
     DescribeGroups => group_admin::describe_groups;
@@ -102,9 +113,12 @@ where
         // A member that has closed its connection is gone. Its group must not count it in a rebalance, and its last
         // requests must not extend its session.
         let is_from_member = waits || R::API == ApiKey::Heartbeat;
+        // A producer that has closed its connection sends EndTxn again on another one. In the old protocol, the first
+        // request could then end its next transaction.
+        let needs_connection = is_from_member || R::API == ApiKey::EndTxn;
         let response = tokio::select! {
             biased;
-            () = call.disconnected.cancelled(), if is_from_member => return Ok(None),
+            () = call.disconnected.cancelled(), if needs_connection => return Ok(None),
             response = handler(call.clone(), request) => response,
         };
         measurement.succeed();

@@ -9,7 +9,7 @@ use varve_authz::{Action, Object};
 use varve_broker::PartitionDescription;
 use varve_broker::cluster::{ClusterInfo, ServerInfo};
 use varve_broker::topics::Topic;
-use varve_controller::NodeState;
+use varve_controller::{FeatureLevel, NodeState};
 use varve_kafka::{
     ApiKey, ApiVersion, ApiVersionsResponse, Coordinator, DescribeClusterBroker, DescribeClusterRequest,
     DescribeClusterResponse, DescribeTopicPartitionsCursor, DescribeTopicPartitionsRequest,
@@ -23,7 +23,6 @@ use varve_types::{ApiError, NodeId, Reason};
 use super::authorized_operations::authorized_operations;
 use super::connection::{EncodedAnswer, PendingAnswer};
 use super::error::metadata_code;
-use super::produce::NO_TRANSACTIONS;
 use super::{Call, distinct, int32, serve_items};
 
 /// The type of a consumer group's key in `FindCoordinator`.
@@ -35,6 +34,10 @@ const TRANSACTION_KEY: i8 = 1;
 /// Partitions in one answer to `DescribeTopicPartitions`, as by default in Kafka.
 const PAGE_PARTITIONS_MAX: i32 = 2_000;
 
+/// Kafka's features with their levels. They allow the newer protocols of consumer groups (KIP-848) and of transactions
+/// (KIP-890).
+const FEATURES: [(&str, i16); 2] = [("group.version", 1), ("transaction.version", 2)];
+
 /// Answers `ApiVersions`, also in versions that Varve does not know (KIP-511).
 pub(super) fn api_versions(correlation_id: i32, version: i16) -> PendingAnswer {
     let api_key = |api: ApiKey| {
@@ -42,23 +45,24 @@ pub(super) fn api_versions(correlation_id: i32, version: i16) -> PendingAnswer {
         ApiVersion { api_key: api as i16, min_version: *versions.start(), max_version: *versions.end() }
     };
     let is_known = ApiKey::ApiVersions.versions().contains(&version);
-    // The feature allows consumers of the newer group protocol (KIP-848).
-    let group_version = "group.version".to_owned();
+    // Java clients before 4.0 refuse the whole response if a minimum is 0.
+    let supported = |(name, level): (&str, i16)| SupportedFeatureKey {
+        name: name.to_owned(),
+        min_version: 1,
+        max_version: level,
+    };
+    let finalized = |(name, level): (&str, i16)| FinalizedFeatureKey {
+        name: name.to_owned(),
+        max_version_level: level,
+        min_version_level: level,
+    };
     let response = ApiVersionsResponse {
         error_code: if is_known { ErrorCode::NONE } else { ErrorCode::UNSUPPORTED_VERSION },
         api_keys: ApiKey::ALL.into_iter().map(api_key).collect(),
-        supported_features: vec![SupportedFeatureKey {
-            name: group_version.clone(),
-            // Java clients before 4.0 refuse the whole response if this is 0.
-            min_version: 1,
-            max_version: 1,
-        }],
-        finalized_features_epoch: 0,
-        finalized_features: vec![FinalizedFeatureKey {
-            name: group_version,
-            max_version_level: 1,
-            min_version_level: 1,
-        }],
+        supported_features: FEATURES.map(supported).into(),
+        // Clients notice a change of the features only if this rises. Every cluster has had these since its first level.
+        finalized_features_epoch: FeatureLevel::FIRST.get().into(),
+        finalized_features: FEATURES.map(finalized).into(),
         ..Default::default()
     };
     EncodedAnswer::new(correlation_id, if is_known { version } else { 0 }, &response).into_pending()
@@ -326,23 +330,17 @@ pub(super) async fn find_coordinators(
 }
 
 async fn find_coordinator(call: &Call, key_type: i8, key: String) -> Coordinator {
-    let found = match key_type {
-        GROUP_KEY => find_group_coordinator(call, &key).await,
-        TRANSACTION_KEY => Err(ApiError::new(Reason::InvalidRequest, NO_TRANSACTIONS)),
-        _ => Err(ApiError::new(Reason::InvalidRequest, "Varve coordinates only consumer groups")),
-    };
-    match found {
+    match coordinator_addr(call, key_type, &key).await {
         Ok((node, addr)) => {
             let (host, port) = endpoint(&addr);
             Coordinator { key, node_id: int32(node.get()), host, port, ..Default::default() }
         }
         Err(error) => {
-            let error_code = match call.coordinator_code(&error) {
-                // librdkafka uses these versions. It repeats the request after any other error, and reports this one
-                // with the message.
-                _ if key_type == TRANSACTION_KEY && call.version <= 2 => {
-                    ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED
-                }
+            let code = match key_type {
+                TRANSACTION_KEY => call.transaction_code(&error, ApiKey::FindCoordinator),
+                _ => call.coordinator_code(&error),
+            };
+            let error_code = match code {
                 ErrorCode::NOT_COORDINATOR => ErrorCode::COORDINATOR_NOT_AVAILABLE,
                 code => code,
             };
@@ -352,9 +350,16 @@ async fn find_coordinator(call: &Call, key_type: i8, key: String) -> Coordinator
     }
 }
 
-/// Returns the id and the address of the node that coordinates a consumer group.
-async fn find_group_coordinator(call: &Call, group: &str) -> Result<(NodeId, String), ApiError> {
-    let node = call.broker().group_coordinator(&call.ctx, group).await?;
+/// Returns the id and the address of the node that coordinates a consumer group or a transactional id.
+async fn coordinator_addr(call: &Call, key_type: i8, key: &str) -> Result<(NodeId, String), ApiError> {
+    let node = match key_type {
+        GROUP_KEY => call.broker().group_coordinator(&call.ctx, key).await?,
+        TRANSACTION_KEY => call.broker().transaction_coordinator(&call.ctx, key).await?,
+        _ => {
+            let message = "Varve coordinates only consumer groups and transactions";
+            return Err(ApiError::new(Reason::InvalidRequest, message));
+        }
+    };
     let info = call.broker().servers.current();
     match info.servers.iter().find(|server| server.id == node) {
         Some(server) => Ok((node, server.rpc_addr.clone())),

@@ -3,7 +3,7 @@
 //! - `connection`: reads the requests of a connection, and sends the answers in their order.
 //! - `handlers`: finds the handler of a request. The handlers are in the other modules, by subject: `produce`, `fetch`,
 //!   `metadata`, `offsets`, `topics`, `configs`, `users`, `groups` (Kafka's classic protocol), `consumer_groups`
-//!   (KIP-848) and `group_admin`.
+//!   (KIP-848), `group_admin`, `transactions` and `transaction_admin`.
 //! - `sasl`: identifies clients without a certificate.
 //! - `authorized_operations`: what the policy allows a client, in Kafka's terms.
 //! - `error`: Kafka's error codes for the reasons of Varve's errors.
@@ -26,6 +26,8 @@ mod produce;
 mod sasl;
 mod topic_ids;
 mod topics;
+mod transaction_admin;
+mod transactions;
 mod users;
 
 use std::collections::btree_map::Entry;
@@ -193,6 +195,12 @@ impl Call {
     fn code(&self, error: &ApiError) -> ErrorCode {
         self.count_error(error);
         error::code(error)
+    }
+
+    /// Counts an error of a request of a transactional producer, and returns its code.
+    fn transaction_code(&self, error: &ApiError, api: ApiKey) -> ErrorCode {
+        self.count_error(error);
+        error::transaction_code(error, api, self.version)
     }
 
     /// The code and message of a result, which most responses contain. Counts the error.

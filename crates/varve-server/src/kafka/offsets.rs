@@ -12,7 +12,7 @@ use varve_kafka::{
     ListOffsetsRequest, ListOffsetsResponse, ListOffsetsTopicResponse, OffsetForLeaderEpochRequest,
     OffsetForLeaderEpochResponse, OffsetForLeaderPartition, OffsetForLeaderTopicResult,
 };
-use varve_replica::Consistency;
+use varve_replica::{Consistency, Isolation};
 use varve_types::{ApiError, Offset, Reason, Timestamp, TopicName};
 
 use super::error::fetch_code;
@@ -26,13 +26,14 @@ const EARLIEST_LOCAL: i64 = -4;
 /// The end of what was copied to tiered storage, which Varve does not have.
 const LATEST_TIERED: i64 = -5;
 
-/// The isolation levels of consumers.
-const READ_UNCOMMITTED: i8 = 0;
-const READ_COMMITTED: i8 = 1;
+/// Converts the isolation level of a consumer.
+pub(super) fn isolation_of(level: i8) -> Isolation {
+    if level == 0 { Isolation::ReadUncommitted } else { Isolation::ReadCommitted }
+}
 
 pub(super) async fn list_offsets(call: Call, request: ListOffsetsRequest) -> ListOffsetsResponse {
     let topics = request.topics.into_iter().map(|topic| (topic.name, topic.partitions));
-    let find = |topic, partition| find_offset(&call, topic, partition, request.isolation_level);
+    let find = |topic, partition| find_offset(&call, topic, partition, isolation_of(request.isolation_level));
     let found = serve_partitions(topics, |partition| partition.partition_index, find).await;
     let topics = found.into_iter().map(|(name, partitions)| ListOffsetsTopicResponse { name, partitions });
     ListOffsetsResponse { topics: topics.collect(), ..Default::default() }
@@ -42,10 +43,10 @@ async fn find_offset(
     call: &Call,
     topic: Arc<str>,
     partition: ListOffsetsPartition,
-    isolation_level: i8,
+    isolation: Isolation,
 ) -> ListOffsetsPartitionResponse {
     let ListOffsetsPartition { partition_index, timestamp, .. } = partition;
-    let found = try_find_offset(call, &topic, partition_index, timestamp, isolation_level).await;
+    let found = try_find_offset(call, &topic, partition_index, timestamp, isolation).await;
     let found = found.unwrap_or_else(|error| ListOffsetsPartitionResponse {
         error_code: call.code(&error),
         ..Default::default()
@@ -54,7 +55,7 @@ async fn find_offset(
 }
 
 /// Finds a partition, if the caller may perform the action on its topic.
-async fn find_partition(
+pub(super) async fn find_partition(
     call: &Call,
     action: Action,
     topic: &str,
@@ -70,7 +71,7 @@ async fn try_find_offset(
     topic: &str,
     partition: i32,
     timestamp: i64,
-    isolation_level: i8,
+    isolation: Isolation,
 ) -> Result<ListOffsetsPartitionResponse, ApiError> {
     let target = find_partition(call, Action::Describe, topic, partition).await?;
     // Not forwarded: after an error, clients look for the new leader.
@@ -79,9 +80,8 @@ async fn try_find_offset(
     match timestamp {
         LATEST | EARLIEST | EARLIEST_LOCAL => {
             let progress = broker.local_progress(&ctx, &target, Consistency::Linearizable).await?;
-            let offset = match (timestamp, isolation_level) {
-                (LATEST, READ_COMMITTED) => progress.last_stable_offset,
-                (LATEST, _) => progress.high_watermark,
+            let offset = match timestamp {
+                LATEST => progress.end(isolation),
                 // As in Kafka, also if compaction has removed the record at this offset.
                 _ => progress.log_start_offset,
             };
@@ -97,7 +97,8 @@ async fn try_find_offset(
     let Replica::Open(replica) = target.replica() else { return Ok(ListOffsetsPartitionResponse::default()) };
     let time = (timestamp != MAX_TIMESTAMP).then(|| Timestamp::new(timestamp));
     // Without a record, offset and timestamp are -1, which is no error.
-    let Some(found) = find_by_create_time(&broker.cpu_pool, &ctx, &target, replica, time).await? else {
+    let Some(found) = find_by_create_time(&broker.cpu_pool, &ctx, &target, replica, time, isolation).await?
+    else {
         return Ok(ListOffsetsPartitionResponse::default());
     };
     Ok(ListOffsetsPartitionResponse {
@@ -128,7 +129,7 @@ pub(super) async fn find_epoch_ends(
 /// forever.
 async fn find_epoch_end(call: &Call, topic: Arc<str>, wanted: OffsetForLeaderPartition) -> EpochEndOffset {
     let partition = wanted.partition;
-    match try_find_offset(call, &topic, partition, LATEST, READ_UNCOMMITTED).await {
+    match try_find_offset(call, &topic, partition, LATEST, Isolation::ReadUncommitted).await {
         Ok(ListOffsetsPartitionResponse { offset: end_offset, leader_epoch, .. }) => {
             EpochEndOffset { partition, leader_epoch, end_offset, ..Default::default() }
         }

@@ -156,7 +156,7 @@ fn identify(
 /// The object that the policy has to allow. Returns `None` if the request names it: then the handler asks the policy.
 fn fixed_object(object: RpcObject) -> Option<Object<'static>> {
     match object {
-        RpcObject::Topic | RpcObject::Group => None,
+        RpcObject::Topic | RpcObject::Group | RpcObject::Transaction => None,
         RpcObject::DefaultTopic => Some(Object::Topic(DEFAULT_TOPIC)),
         RpcObject::Cluster => Some(Object::Cluster),
         RpcObject::SomeTopic => Some(Object::SomeTopic),

@@ -7,6 +7,7 @@ use varve_broker::groups::{GroupLag, GroupMetrics};
 use varve_broker::metrics::{StreamLag, Traffic};
 use varve_broker::replicas::FollowerLag;
 use varve_broker::topics::{Replica, Topic, Topics};
+use varve_broker::transactions::TransactionMetrics;
 use varve_broker::{Broker, NodeHealth};
 use varve_env::telemetry::{KeyValue, Metric, Observer, Telemetry, catalogue as c};
 use varve_gossip::MemberStatus;
@@ -133,6 +134,7 @@ pub(crate) fn register_broker(telemetry: &Telemetry, broker: &Arc<Broker>, topic
     register_partitions(telemetry, view, topics);
     register_compaction(telemetry, broker, topics_max);
     register_stores(telemetry, broker);
+    register_transactions(telemetry, broker);
     let open_streams = streams.clone();
     telemetry.observe(&c::STREAMS_OPEN, move |report| {
         report(open_streams.producing() as f64, &[KeyValue::new("kind", "produce")]);
@@ -203,6 +205,27 @@ fn register_groups(telemetry: &Telemetry, groups: &GroupMetrics) {
     telemetry.observe(&c::GROUP_COMMITS, move |report| report(commits.commits() as f64, &[]));
     let rebalances = groups.clone();
     telemetry.observe(&c::GROUP_REBALANCES, move |report| report(rebalances.rebalances() as f64, &[]));
+}
+
+fn register_transactions(telemetry: &Telemetry, broker: &Arc<Broker>) {
+    // Metrics may be collected after the node has stopped.
+    let broker = Arc::downgrade(broker);
+    let measure = move || broker.upgrade().map(|broker| broker.transaction_metrics()).unwrap_or_default();
+    let observe = |metric: &Metric, value: fn(TransactionMetrics) -> f64| {
+        let measure = measure.clone();
+        telemetry.observe(metric, move |report| report(value(measure()), &[]));
+    };
+    observe(&c::TRANSACTIONS_OPEN, |metrics| metrics.open as f64);
+    observe(&c::TRANSACTIONS_OVERDUE, |metrics| metrics.overdue as f64);
+    observe(&c::TRANSACTION_MARKERS_WAITING, |metrics| metrics.waiting_markers as f64);
+    observe(&c::TRANSACTION_OLDEST, |metrics| metrics.oldest_age.as_secs_f64());
+    observe(&c::TRANSACTION_UNSTABLE, |metrics| metrics.unstable_offsets as f64);
+    telemetry.observe(&c::TRANSACTIONS_ENDED, move |report| {
+        let TransactionMetrics { committed, aborted, timed_out, .. } = measure();
+        for (outcome, count) in [("commit", committed), ("abort", aborted), ("timeout", timed_out)] {
+            report(count as f64, &[KeyValue::new("outcome", outcome)]);
+        }
+    });
 }
 
 fn register_traffic(telemetry: &Telemetry, traffic: &Traffic) {

@@ -172,6 +172,7 @@ async fn reflection_lists_the_services() {
         "varve.v1.DebugService",
         "varve.v1.GroupService",
         "varve.v1.LogService",
+        "varve.v1.TransactionService",
     ];
     assert_eq!(names, expected);
 }

@@ -1,10 +1,12 @@
 //! Kafka's protocol, with a client that only encodes and decodes messages.
 
+mod committed_reads;
 mod consumers;
 mod groups;
 mod producers;
 mod remote_reads;
 mod topics;
+mod transaction_dialogue;
 
 use std::net::SocketAddr;
 
@@ -19,10 +21,10 @@ use varve_kafka::{
     CreatePartitionsRequest, CreatePartitionsTopic, CreateTopicsRequest, DeleteGroupsRequest,
     DeleteTopicState, DeleteTopicsRequest, ErrorCode, FetchPartition, FetchRequest, FetchTopic,
     FetchablePartitionResponse, FindCoordinatorRequest, Frame, IncrementalAlterConfigsRequest,
-    IncrementalAlterConfigsResource, InitProducerIdRequest, ListOffsetsPartition, ListOffsetsRequest,
-    ListOffsetsTopic, Message, MetadataRequest, MetadataRequestTopic, OffsetCommitRequest,
-    OffsetCommitRequestPartition, OffsetCommitRequestTopic, OffsetFetchRequest, OffsetFetchRequestTopic,
-    PartitionProduceData, ProduceRequest, Request, RequestHeader, ResponseHeader, TopicProduceData,
+    IncrementalAlterConfigsResource, ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic, Message,
+    MetadataRequest, MetadataRequestTopic, OffsetCommitRequest, OffsetCommitRequestPartition,
+    OffsetCommitRequestTopic, OffsetFetchRequest, OffsetFetchRequestTopic, PartitionProduceData,
+    ProduceRequest, Request, RequestHeader, ResponseHeader, TopicProduceData,
 };
 use varve_server::KAFKA_PRODUCE_BYTES_MAX;
 use varve_server::export::testing::readable_metrics;
@@ -208,6 +210,9 @@ async fn clients_of_any_version_get_the_supported_versions() {
     assert_eq!(produce.min_version, 0, "older versions of librdkafka do not compress otherwise");
     let is_accepted = known.supported_features.iter().all(|feature| feature.min_version >= 1);
     assert!(is_accepted, "Java clients before 4.0 refuse the response otherwise");
+    let transactions = known.finalized_features.iter().find(|feature| feature.name == "transaction.version");
+    assert_eq!(transactions.unwrap().max_version_level, 2);
+    assert!(known.finalized_features_epoch > -1, "clients ignore the features otherwise");
 
     // Version 90, which does not exist yet.
     client.stream.write_all(b"\0\0\0\x0c\0\x12\0\x5a\0\0\0\x07\xff\xff\0\x02").await.unwrap();
@@ -230,22 +235,6 @@ async fn records_are_the_same_for_all_protocols() {
     assert_eq!(values(&partition), ["one", "two", "three", "four"]);
     assert_eq!(read(&mut client, 5).await.error_code, ErrorCode::OFFSET_OUT_OF_RANGE);
     assert_eq!(read(&mut client, 4).await.error_code, ErrorCode::NONE);
-}
-
-#[tokio::test]
-async fn transactions_are_refused() {
-    let (_node, mut client) = start().await;
-    let request = InitProducerIdRequest { transactional_id: Some("t".to_owned()), ..Default::default() };
-    assert_eq!(client.ask(request).await.error_code, ErrorCode::INVALID_REQUEST);
-    let request =
-        FindCoordinatorRequest { key_type: 1, coordinator_keys: vec!["t".to_owned()], ..Default::default() };
-    let coordinator = client.ask(request).await.coordinators.remove(0);
-    assert_eq!(coordinator.error_code, ErrorCode::INVALID_REQUEST);
-    assert!(coordinator.error_message.unwrap().contains("transactions"));
-    // librdkafka repeats the request after other errors.
-    client.send(2, &FindCoordinatorRequest { key_type: 1, key: "t".to_owned(), ..Default::default() }).await;
-    let coordinator = client.receive::<FindCoordinatorRequest>(2).await;
-    assert_eq!(coordinator.error_code, ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED);
 }
 
 /// Otherwise a small request could have a response of gigabytes.

@@ -39,4 +39,6 @@ mod support;
 mod switchboard;
 mod test_cluster;
 mod topics;
+mod transaction_coordinator;
+mod transactions;
 mod users;

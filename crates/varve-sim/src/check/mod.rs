@@ -14,6 +14,8 @@
 //!
 //! [`check_group`] does the same for a consumer group: from what its members read and committed.
 //!
+//! [`check_transactions`] checks transactions across partitions, with their readers and a job that copies records.
+//!
 //! This module must not depend on the system under test. Start reading at [`check`].
 
 mod compaction;
@@ -21,6 +23,7 @@ mod copy;
 mod group;
 mod history;
 mod log;
+mod transactions;
 mod violation;
 
 pub use compaction::{Deletions, Update, check_compacted, check_compacted_copy};
@@ -28,4 +31,8 @@ pub use copy::check_copy;
 pub use group::{Commit, GroupViolation, Ownership, check_group};
 pub use history::{Event, Outcome, Request};
 pub use log::check;
+pub use transactions::{
+    CommittedRead, Ending, PartitionHistory, ReplicaEnds, Transaction, TransactionViolation,
+    check_transactions,
+};
 pub use violation::Violation;

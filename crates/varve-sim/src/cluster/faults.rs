@@ -14,8 +14,6 @@ use varve_env::{Entropy, SeededEntropy};
 
 /// Maximum interval between two certificate renewals, in milliseconds.
 const RENEWAL_MS_MAX: u64 = 5_000;
-/// Maximum pause between two faults, in milliseconds.
-const PAUSE_MS_MAX: u64 = 900;
 /// Maximum downtime of a node, in milliseconds.
 const DOWN_MS_MAX: u64 = 4_000;
 /// Maximum duration of a network fault, in milliseconds.
@@ -164,7 +162,7 @@ impl FaultInjector {
         match event {
             ScheduledEvent::InjectFault => {
                 self.inject_random_fault(world, plan);
-                self.schedule_within(world, PAUSE_MS_MAX, ScheduledEvent::InjectFault);
+                self.schedule_within(world, plan.pause_ms_max, ScheduledEvent::InjectFault);
             }
             ScheduledEvent::Restart(number) if !world.host(number).is_up() => world.restart(number),
             ScheduledEvent::DetectFailure(number) if !world.host(number).is_up() => {

@@ -3,6 +3,7 @@
 use super::clock::SkewedClock;
 use super::disk_latency::{DelayedSpawn, DiskLatency};
 use super::journal::Journal;
+use super::late_markers;
 use super::network::SimNetwork;
 use super::plan::{PORT, name_of};
 use super::security::Certificates;
@@ -138,6 +139,7 @@ impl Host {
             biased;
             failure = node.failed() => return NodeState::Failed(chain(&failure)),
             () = stop.notified() => {}
+            never = late_markers::run(&node, &self.journal, &*self.entropy) => match never {},
         }
         match node.shutdown().await {
             Ok(()) => NodeState::Down,

@@ -1,12 +1,13 @@
 //! The journal of a run: the operations of all clients by partition, and all events of the simulation, in
 //! order.
 
-use super::plan::Compaction;
+use super::plan::{Compaction, TRANSACTION_PARTITIONS};
 use super::report::Totals;
 use super::text::{INVALID, update_of};
 use crate::check::{
-    Commit, Event, GroupViolation, Outcome, Ownership, Request, Violation, check, check_compacted,
-    check_compacted_copy, check_copy, check_group,
+    Commit, Ending, Event, GroupViolation, Outcome, Ownership, PartitionHistory, Request, Transaction,
+    TransactionViolation, Violation, check, check_compacted, check_compacted_copy, check_copy, check_group,
+    check_transactions,
 };
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -45,6 +46,9 @@ struct JournalState {
     histories: BTreeMap<TopicPartition, Vec<Event>>,
     /// The history of owners in the consumer group.
     owners: BTreeMap<TopicPartition, Vec<Ownership>>,
+    /// In the order of their starts.
+    transactions: Vec<Transaction>,
+    transaction_partitions: BTreeMap<TopicPartition, PartitionHistory>,
     digest: DefaultHasher,
     /// The operations by outcome. Faults are counted by their injector.
     counts: Totals,
@@ -65,7 +69,7 @@ impl Journal {
         state.values
     }
 
-    /// Returns the number of a new consumer session (see [`Request::Read`]).
+    /// Returns the number of a new consumer session (see [`Request::Read`]), or instance of a transactional producer.
     pub(super) fn session(&self) -> u64 {
         let mut state = self.0.borrow_mut();
         state.sessions += 1;
@@ -138,13 +142,64 @@ impl Journal {
         check_group(self.0.borrow().owners.get(&partition).map_or(&[], Vec::as_slice), log)
     }
 
+    /// Records the start of a transaction, and returns its number. It counts as aborted until it gets another ending.
+    pub(super) fn begin_transaction(&self, producer: u64) -> usize {
+        let transactions = &mut self.0.borrow_mut().transactions;
+        transactions.push(Transaction { producer, ..Transaction::default() });
+        transactions.len() - 1
+    }
+
+    /// Returns a new value for a record of a transaction. Call it before sending the record.
+    pub(super) fn value_in(&self, transaction: usize) -> u64 {
+        let value = self.value();
+        self.note(&format!("transaction {transaction} has value {value}"));
+        self.0.borrow_mut().transactions[transaction].values.push(value);
+        value
+    }
+
+    /// Records that a transaction copies a value.
+    pub(super) fn note_copied(&self, transaction: usize, value: u64) {
+        self.note(&format!("transaction {transaction} copies value {value}"));
+        self.0.borrow_mut().transactions[transaction].copied.push(value);
+    }
+
+    /// Records what the producer knows about the end of a transaction. Call it before sending a commit, and afterwards.
+    pub(super) fn end_transaction(&self, transaction: usize, ending: Ending) {
+        self.note(&format!("transaction {transaction} is {ending:?}"));
+        let mut state = self.0.borrow_mut();
+        state.transactions[transaction].ending = ending;
+        if ending == Ending::Committed && !state.transactions[transaction].values.is_empty() {
+            state.counts.transactions += 1;
+        }
+    }
+
+    /// Records an observation of a partition with transactions.
+    pub(super) fn with_partition(
+        &self,
+        partition: TopicPartition,
+        change: impl FnOnce(&mut PartitionHistory),
+    ) {
+        change(self.0.borrow_mut().transaction_partitions.entry(partition).or_default());
+    }
+
+    /// Checks all transactions. The result is empty unless the final logs were read.
+    pub(super) fn check_transactions(&self) -> Vec<TransactionViolation> {
+        let state = self.0.borrow();
+        let partitions = TRANSACTION_PARTITIONS
+            .map(|partition| state.transaction_partitions.get(&partition).cloned().unwrap_or_default());
+        if partitions.iter().all(|history| history.final_state.high_watermark == 0) {
+            return Vec::new();
+        }
+        check_transactions(&state.transactions, &partitions)
+    }
+
     /// Records a denied attempt of an intruder.
     pub(super) fn record_denied(&self, text: &str) {
         self.note(text);
         self.0.borrow_mut().counts.denied += 1;
     }
 
-    /// Counts a backup, restore or branch.
+    /// Counts a backup, restore, branch or late marker.
     pub(super) fn count(&self, counter: fn(&mut Totals) -> &mut u64) {
         *counter(&mut self.0.borrow_mut().counts) += 1;
     }

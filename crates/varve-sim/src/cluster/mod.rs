@@ -9,6 +9,7 @@ mod disk_latency;
 mod faults;
 mod host;
 mod journal;
+mod late_markers;
 mod load;
 mod network;
 mod plan;

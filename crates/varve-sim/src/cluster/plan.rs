@@ -19,6 +19,20 @@ const COMPACTS_TWO_ONE_IN: u64 = 2;
 /// In one of this many seeds, deletions do not expire.
 const KEEPS_DELETIONS_ONE_IN: u64 = 4;
 
+/// One of this many seeds has transactions. It has no factor in common with the other periods.
+const TRANSACTIONS_EVERY: u64 = 7;
+
+/// The topic that transactional producers write to.
+pub(super) const ORDERS: &str = "orders";
+/// The topic that the copy job writes to.
+pub(super) const INVOICES: &str = "invoices";
+/// The partitions of these two.
+pub(super) const TRANSACTION_PARTITIONS: [TopicPartition; 3] = [
+    TopicPartition { topic: ORDERS, number: 0 },
+    TopicPartition { topic: ORDERS, number: 1 },
+    TopicPartition { topic: INVOICES, number: 0 },
+];
+
 /// The cluster's store.
 pub(super) const REMOTE_STORE: &str = "s3://remote/log";
 
@@ -86,6 +100,8 @@ pub(super) struct Plan {
     /// Whether the cluster uses TLS and a policy.
     pub(super) is_secured: bool,
     pub(super) topics: Vec<Topic>,
+    /// Further topics that only transactions write to; none in most seeds.
+    pub(super) transaction_topics: Vec<Topic>,
     /// Whether an operator makes backups and a branch while faults occur.
     pub(super) backs_up: bool,
     /// Whether unused files in the cluster's store are deleted after seconds instead of a day. No clock jumps then,
@@ -93,6 +109,8 @@ pub(super) struct Plan {
     pub(super) sweeps_early: bool,
     /// Duration of the faults, in simulated milliseconds.
     pub(super) faults_ms: u64,
+    /// Maximum pause between two faults, in milliseconds.
+    pub(super) pause_ms_max: u64,
     /// Maximum latency of a message without faults, in milliseconds.
     pub(super) latency_ms_max: u64,
 }
@@ -117,7 +135,34 @@ impl Plan {
         topics[complete].remote = matches!(seed % 4, 1 | 3).then(|| RemoteStorage::of(&entropy));
         let backs_up = matches!(seed % 4, 1 | 2);
         let sweeps_early = seed % 4 == 3;
-        Self { nodes, late_nodes, is_secured, topics, backs_up, sweeps_early, faults_ms, latency_ms_max }
+        let mut transaction_topics = Vec::new();
+        let mut pause_ms_max = 900;
+        if seed % TRANSACTIONS_EVERY == 2 {
+            // A transaction needs several groups to have leaders. With more faults, hardly any would be committed.
+            pause_ms_max = 4_000;
+            let remote = topics[complete].remote;
+            let compaction = topics[compacted].compaction.filter(|_| remote.is_none());
+            transaction_topics = vec![
+                Topic { name: ORDERS, partitions: 2, segment_bytes, compaction, remote },
+                Topic { name: INVOICES, partitions: 1, segment_bytes, compaction: None, remote: None },
+            ];
+        }
+        Self {
+            nodes,
+            late_nodes,
+            is_secured,
+            topics,
+            transaction_topics,
+            backs_up,
+            sweeps_early,
+            faults_ms,
+            pause_ms_max,
+            latency_ms_max,
+        }
+    }
+
+    pub(super) fn has_transactions(&self) -> bool {
+        !self.transaction_topics.is_empty()
     }
 
     /// Whether a topic has remote storage.

@@ -2,7 +2,7 @@
 
 use super::host::chain;
 use super::journal::TopicPartition;
-use super::load::{Load, check_copies, probe, read_replica};
+use super::load::{Load, check_copies, probe, read_after_transactions, read_replica};
 use super::plan::{self, REMOTE_STORE};
 use super::security::{HEALTH_CHECKER, TOPIC_CREATOR};
 use std::cell::RefCell;
@@ -48,7 +48,7 @@ pub(super) async fn form_cluster(load: Load, stage: Stage) -> turmoil::Result {
         stage.set("set the store");
         client.admin().set_store(Some(REMOTE_STORE)).await?;
     }
-    for topic in &load.plan.topics {
+    for topic in load.plan.topics.iter().chain(&load.plan.transaction_topics) {
         stage.set(format!("create topic {}", topic.name));
         let request = CreateTopicRequest {
             name: topic.name.to_owned(),
@@ -57,6 +57,10 @@ pub(super) async fn form_cluster(load: Load, stage: Stage) -> turmoil::Result {
             settings: Some(settings_of(topic)),
         };
         client.unstable().create_topic(request).await?;
+    }
+    if load.plan.has_transactions() {
+        stage.set("create the topic of the transactions");
+        client.transactional_producer("first").build().await?;
     }
     wait_until_healthy(&client, &stage, load.plan.nodes).await;
     stage.set("wait until all groups are idle");
@@ -106,6 +110,10 @@ pub(super) async fn recover(load: Load, stage: Stage, logs: Logs) -> turmoil::Re
                 load.journal.report_violation(format!("cannot read {partition:?}: {}", chain(&error)))
             }
         }
+    }
+    if load.plan.has_transactions() {
+        stage.set("wait until all transactions have ended, and read their partitions");
+        read_after_transactions(&load, &client).await?;
     }
     stage.set("restore the backups, and read them and the branch");
     let logs = logs.borrow().clone();

@@ -31,6 +31,10 @@ pub struct Totals {
     pub rejected: u64,
     /// Successful reads.
     pub reads: u64,
+    /// Transactions with records whose commit was acknowledged.
+    pub transactions: u64,
+    /// Markers that were repeated during a later transaction of their producer.
+    pub late_markers: u64,
     /// Records that compaction has removed from the final logs.
     pub compacted: u64,
     /// Files in the cluster's store at the end.
@@ -76,6 +80,8 @@ impl Totals {
         self.unknown += other.unknown;
         self.rejected += other.rejected;
         self.reads += other.reads;
+        self.transactions += other.transactions;
+        self.late_markers += other.late_markers;
         self.compacted += other.compacted;
         self.remote_files += other.remote_files;
         self.backups += other.backups;
@@ -99,6 +105,7 @@ impl fmt::Display for Totals {
         let Self { remote_files, backups, restores, branches, store_faults, .. } = self;
         let Self { crashes, power_cuts, stops, failed_syncs, partitions, holds, other_faults, .. } = self;
         write!(f, "{acknowledged} acks ({unknown} unknown, {rejected} rejected), {reads} reads, ")?;
+        write!(f, "{} transactions, {} late markers, ", self.transactions, self.late_markers)?;
         write!(f, "{compacted} records removed by compaction, {remote_files} files moved to the store, ")?;
         write!(
             f,

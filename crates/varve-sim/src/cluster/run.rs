@@ -152,6 +152,7 @@ fn report(seed: u64, world: &World, plan: &Plan, faults: &Totals, logs: &Logs) -
             violations.push(format!("{name}: {count} violations in all"));
         }
     }
+    violations.extend(journal.check_transactions().iter().take(VIOLATIONS_MAX).map(ToString::to_string));
     Report {
         seed,
         is_secured: plan.is_secured,

@@ -38,6 +38,11 @@ p, apps, events, consume
 p, apps, audit, produce
 p, apps, audit, consume
 p, apps, group:workers, consume
+p, apps, orders, produce
+p, apps, orders, consume
+p, apps, invoices, produce
+p, apps, invoices, consume
+p, apps, group:copiers, consume
 g, client-1, apps
 g, client-2, apps
 p, client-2, *, admin

@@ -82,6 +82,7 @@ fn all_guarantees_hold() {
     assert!(totals.compacted > 0, "{totals:?}");
     assert!(totals.remote_files > 0 && totals.store_faults > 0, "{totals:?}");
     assert!(totals.backups > 0 && totals.restores > 0 && totals.branches > 0, "{totals:?}");
+    assert!(totals.transactions > 0, "{totals:?}");
     assert!(totals.denied > 0, "{totals:?}");
 }
 

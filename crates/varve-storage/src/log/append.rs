@@ -59,6 +59,13 @@ impl PartitionLog {
             && self.has_room(EntryKind::Batch, earlier_bytes + frame_len(bytes))
     }
 
+    /// Whether the marker of a transaction can be appended now. It may use the reserve: while it is missing, committed
+    /// reads and compaction cannot advance.
+    #[must_use]
+    pub fn has_room_for_marker(&self, bytes: usize, earlier_bytes: usize) -> bool {
+        self.has_room(EntryKind::Batch, earlier_bytes as u64 + frame_len(bytes))
+    }
+
     /// Whether a file of this size may be copied from a store. Such copies can wait, so they stop long before the disk is
     /// full: 1 GiB before, or a tenth of the disk if that is less.
     #[must_use]

@@ -20,8 +20,8 @@ use crate::chain::SNAPSHOT_FILE;
 use crate::shared::Shared;
 use crate::writer_queue::WriterQueue;
 use crate::{
-    AppendError, Damage, EndState, Entry, LogId, OpenError, PartitionConfig, ProducerCheck, ReadError,
-    Retention, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, StopReason, TruncateError,
+    AppendError, Damage, EndState, Entry, LogId, OpenError, OpenTransaction, PartitionConfig, ProducerCheck,
+    ProducerStatus, ReadError, Retention, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, StopReason, TruncateError,
 };
 use archive::ArchiveDir;
 use bytes::Bytes;
@@ -291,6 +291,18 @@ impl PartitionLog {
         record_count: u32,
     ) -> ProducerCheck {
         self.0.lock().end_state.producers.check(id, epoch, first_sequence, record_count)
+    }
+
+    /// What all entries, durable or not, say about a producer.
+    #[must_use]
+    pub fn producer_status(&self, id: ProducerId) -> Option<ProducerStatus> {
+        self.0.lock().end_state.producers.status(id)
+    }
+
+    /// The transaction of a producer that is open after the last entry, durable or not.
+    #[must_use]
+    pub fn open_transaction(&self, id: ProducerId) -> Option<OpenTransaction> {
+        self.0.lock().end_state.transactions.open_of(id).copied()
     }
 
     /// The id of the entry at `index`; `None` if the log does not contain it. The id of the last deleted entry, before

@@ -128,7 +128,7 @@ fn invalid_lengths_are_rejected() {
 fn unsupported_features_are_rejected() {
     for (bit, name) in [
         (3, "append times set by the producer"),
-        (4, "transactions"),
+        (4, "a transaction without a producer"),
         (5, "control records"),
         (6, "a delete horizon"),
         (7, "an unknown attribute bit"),

@@ -77,7 +77,7 @@ struct PolicyArgs {
 pub(crate) struct CheckArgs {
     /// Subject of the client certificate
     subject: String,
-    /// Topic, group:NAME for a consumer group, or '*' for the cluster
+    /// Topic, group:NAME for a consumer group, transaction:NAME for a transactional id, or '*' for the cluster
     #[arg(value_parser = object_name, add = completion::topics())]
     topic: String,
     /// Action
@@ -145,10 +145,10 @@ fn policy_failure(error: &PolicyError) -> Failure {
     }
 }
 
-/// Checks that a text is the name of a topic, `group:NAME` for a consumer group, or `*` for the cluster.
+/// Checks that a text is the name of a topic, `group:NAME`, `transaction:NAME`, or `*` for the cluster.
 fn object_name(text: &str) -> Result<String, String> {
     // `group:` without a name is an invalid topic.
-    if matches!(Object::parse(text), Object::Topic(_) | Object::Group("")) {
+    if matches!(Object::parse(text), Object::Topic(_) | Object::Group("") | Object::Transaction("")) {
         topic_name(text)?;
     }
     Ok(text.to_owned())

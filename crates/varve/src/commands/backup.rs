@@ -206,7 +206,8 @@ struct RecordArgs {
     /// Take only the records appended until this time, such as 2026-12-01T12:00Z, or -1d for one day ago
     #[arg(long, value_name = "TIME", value_parser = parse_time_position, allow_hyphen_values = true)]
     at: Option<TimePosition>,
-    /// Time that records are kept after they were first appended, such as 30d, or forever [default: as in the original]
+    /// Time that records are kept after they were first appended, such as 30d, or forever. In a restore of a whole
+    /// backup, it only lengthens retentions [default: as in the original]
     #[arg(long, alias = "retention-age", value_name = "TIME", value_parser = parse_retention)]
     retention: Option<Duration>,
 }

@@ -1,5 +1,5 @@
 //! `varve completion` prints a script for a shell. The script calls this program for each completion, which also
-//! completes the names of topics, consumer groups, servers, users and contexts.
+//! completes the names of topics, consumer groups, transactions, servers, users and contexts.
 
 use std::time::Duration;
 
@@ -53,7 +53,7 @@ Examples:
   varve completion zsh > ~/.zfunc/_varve
   varve completion fish > ~/.config/fish/completions/varve.fish";
 const NOTES: &str = "\
-The script also completes the names of topics, consumer groups, servers and users, which it reads from the cluster of the selected \
+The script also completes the names of topics, consumer groups, transactions, servers and users, which it reads from the cluster of the selected \
 context, or from that in --context or --server.";
 
 /// Arguments of `completion`.
@@ -104,6 +104,15 @@ pub(crate) fn groups() -> ArgValueCandidates {
     ArgValueCandidates::new(|| {
         names(async |client| {
             Ok(client.unstable().list_groups().await?.into_iter().map(|group| group.name).collect())
+        })
+    })
+}
+
+/// The names of the transactions that have not ended.
+pub(crate) fn transactions() -> ArgValueCandidates {
+    ArgValueCandidates::new(|| {
+        names(async |client| {
+            Ok(client.admin().list_transactions().await?.into_iter().map(|open| open.name).collect())
         })
     })
 }

@@ -5,11 +5,11 @@ pub(crate) mod render;
 
 use std::time::Duration;
 
-use clap::Args;
+use clap::{Args, ValueEnum};
 use futures::FutureExt;
 use tokio::time::{Instant, sleep};
 use varve_api::v1::Topic;
-use varve_client::{ClientError, ConsumedBatch, Consumer, ConsumerBuilder};
+use varve_client::{ClientError, ConsumedBatch, Consumer, ConsumerBuilder, Isolation};
 use varve_console::display::position::{EndPosition, StartPosition, parse_end, parse_start, to_offset};
 use varve_types::{Timestamp, TopicId, TopicName};
 
@@ -43,7 +43,9 @@ continues with the first record of the new topic. The records of a partition are
 With --group, the command joins a consumer group. The group gives each partition to one of its members, and stores the offsets of the \
 records that were printed. A command that joins later continues there, and --from only applies to partitions without an offset.
 
-In a compacted topic, offsets are missing. --from -N begins N offsets before the end, and can then print fewer than N records.
+While a transaction is open, a partition ends before its first record, unless --isolation is uncommitted.
+
+Compaction and transactions leave gaps in the offsets. --from -N begins N offsets before the end, and can then print fewer than N records.
 
 With --key, the servers search for the records: by the index of a compacted topic, and otherwise by a scan. -n counts the records with \
 the key, but --from -N counts all offsets. `varve get` prints the newest value of a key.
@@ -84,6 +86,9 @@ pub(crate) struct ConsumeArgs {
     /// If an offset is outside of the log, use the nearest valid offset instead of failing
     #[arg(long)]
     clamp: bool,
+    /// Which records of transactions to print
+    #[arg(long, value_name = "LEVEL", value_enum, default_value_t)]
+    isolation: IsolationLevel,
     /// With --follow or --group: exit with code 8 if there is no new record for this time
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     idle_timeout: Option<Duration>,
@@ -94,6 +99,25 @@ pub(crate) struct ConsumeArgs {
     raw: RawFormat,
     #[command(flatten)]
     connect: ConnectArgs,
+}
+
+/// The values of `--isolation`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
+enum IsolationLevel {
+    /// Only those of committed transactions
+    #[default]
+    Committed,
+    /// Also those of open and aborted transactions
+    Uncommitted,
+}
+
+impl From<IsolationLevel> for Isolation {
+    fn from(level: IsolationLevel) -> Self {
+        match level {
+            IsolationLevel::Committed => Self::ReadCommitted,
+            IsolationLevel::Uncommitted => Self::ReadUncommitted,
+        }
+    }
 }
 
 /// Reads records and prints them.
@@ -125,6 +149,9 @@ impl ConsumeArgs {
     fn check(&self) -> Result<(), Failure> {
         if self.follow && self.until == Some(EndPosition::End) {
             return Err(Failure::usage("--until end contradicts --follow, which continues at the end"));
+        }
+        if self.key.is_some() && self.isolation == IsolationLevel::Uncommitted {
+            return Err(Failure::usage("--key only finds committed records: omit --isolation"));
         }
         let follows = self.follow || self.group.is_some();
         if self.idle_timeout.is_some() && !follows {
@@ -243,7 +270,7 @@ impl ConsumeRun<'_> {
         if let Some(key) = &args.key {
             builder = builder.key(key.as_bytes());
         }
-        builder = builder.retry_timeout(args.connect.timeout);
+        builder = builder.isolation(args.isolation.into()).retry_timeout(args.connect.timeout);
         builder = match args.until {
             None | Some(EndPosition::End) => builder,
             Some(EndPosition::Offset(offset)) => builder.until_offset(to_offset(offset)),

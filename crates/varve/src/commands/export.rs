@@ -25,7 +25,7 @@ use crate::commands::verify::{is_no_data_directory, open_failure};
 use crate::failure::{Exit, Failure};
 use crate::output::Column::{Number, Text};
 use crate::output::{Format, Output, Table, any_format, one_line};
-use crate::text::{human_duration, number_from};
+use crate::text::{human_duration, number_from, plural};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -34,7 +34,8 @@ Examples:
   varve export /var/lib/varve events -o jsonl | varve produce events --format json";
 const NOTES: &str = "\
 Saves the records of a cluster that cannot continue. The server must be stopped. The command changes nothing in \
-its directory. The records of a partition are in order. In a compacted topic, their offsets have gaps.
+its directory. The records of a partition are in order. Their offsets can have gaps. The records of aborted \
+transactions are left out, and so are those of transactions that have not ended in this replica.
 
 If several servers have a replica of a partition, export the one with the highest TERM, and among these the one with the highest END. It \
 has all committed records that the others have. Records before the offset COMMITTED were committed. Later ones are exported too, because \
@@ -218,7 +219,7 @@ impl<'a> Directory<'a> {
             let last = until.prev().unwrap_or_default();
             report(&format!("the records at offsets {from} to {last} are missing"));
         };
-        let StoredOffsets { log_start_offset, high_watermark, next_offset, .. } =
+        let StoredOffsets { log_start_offset, high_watermark, next_offset, transactions, .. } =
             match StoredOffsets::read(&self.storage, id) {
                 Ok(offsets) => offsets,
                 Err(error) => {
@@ -233,8 +234,19 @@ impl<'a> Directory<'a> {
                  {high_watermark} on were committed"
             ));
         }
+        if transactions.open().len() > 0 {
+            let open = plural(transactions.open().len(), "open transaction");
+            // Also with `--quiet`: their producers may have committed them.
+            let _ = writeln!(
+                stderr(),
+                "not exported: topic {topic} partition {partition}: the records of {open}"
+            );
+        }
         let mut written = Ok(());
         let mut write = |batch: Batch, append_time: Timestamp, wanted: Range<Offset>| {
+            if transactions.is_hidden(&batch) || transactions.is_open(&batch) {
+                return ControlFlow::Continue(());
+            }
             let batch = ConsumedBatch { topic: topic.clone(), partition, append_time, batch, wanted };
             match renderer.batch(out, &batch) {
                 Ok(Ok(())) => ControlFlow::Continue(()),

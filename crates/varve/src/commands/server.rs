@@ -242,6 +242,7 @@ fn node_config(config: &ServerConfig) -> Result<NodeConfig, Failure> {
         archive_rate_bytes: node.archive_rate,
         remote_cache_bytes: node.remote_cache,
         group_retention: if group_retention.is_zero() { Duration::MAX } else { group_retention },
+        transaction_timeout_max: topics.transaction_timeout_max,
         record_bytes_max: usize::try_from(topics.record_bytes_max).unwrap_or(usize::MAX),
         ops_addr: addresses.ops_addr,
         metrics_topics_max: observability.metrics_topics_max,

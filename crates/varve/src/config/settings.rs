@@ -208,6 +208,9 @@ pub(crate) struct TopicDefaults {
     /// Time that a consumer group without members keeps its offsets. 0 keeps them forever
     #[arg(long, value_name = "TIME", default_value = "7d", value_parser = parse_duration)]
     pub(crate) group_retention: Duration,
+    /// Longest timeout that a producer may choose for its transactions, at most 1h
+    #[arg(long, value_name = "TIME", default_value = "1h", value_parser = parse_duration)]
+    pub(crate) transaction_timeout_max: Duration,
 }
 
 /// Metrics, traces and logs.

@@ -1,4 +1,4 @@
-//! Backups, restores, branches and the remote tier: with a directory, and with a real S3 server.
+//! Backups, restores, branches and remote storage: with a directory, and with a real S3 server.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

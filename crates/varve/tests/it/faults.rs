@@ -18,6 +18,7 @@ mod partitions;
 mod paused;
 mod recorder;
 mod small_disk;
+mod transactions;
 
 use std::process::Stdio;
 

@@ -18,7 +18,7 @@ var franzChecks = map[string]func(context.Context){
 	"check_group_resumes_at_its_offsets":         franzGroup,
 	"check_compacted_topic_is_read_to_its_end":   franzCompaction,
 	"check_administration":                       franzAdministration,
-	"check_transaction_commits_or_is_refused":    franzTransaction,
+	"check_transaction_aborts_and_commits":       franzTransaction,
 	"check_errors_of_unknown_topics_and_offsets": franzErrors,
 }
 
@@ -191,24 +191,14 @@ func franzErrors(ctx context.Context) {
 	}
 }
 
-// A server without transactions must say so at once: a client that waits or retries looks like an outage.
 func franzTransaction(ctx context.Context) {
 	topic, _ := franzTopic(ctx, 1)
 	client := franzClient(kgo.TransactionalID(fresh("franz-go")), kgo.DefaultProduceTopic(topic))
-	ctx, cancel := context.WithTimeout(ctx, 20*time.Second)
-	defer cancel()
-	err := client.BeginTransaction()
-	if err == nil {
-		err = client.ProduceSync(ctx, kgo.StringRecord("committed")).FirstErr()
+	for _, value := range []string{"aborted", "committed"} {
+		check(client.BeginTransaction())
+		check(client.ProduceSync(ctx, kgo.StringRecord(value)).FirstErr())
+		check(client.EndTransaction(ctx, value == "committed"))
 	}
-	if err != nil {
-		fmt.Println("refused:", err)
-		if ctx.Err() != nil || kerr.IsRetriable(err) {
-			fail("not a final error")
-		}
-		return
-	}
-	check(client.EndTransaction(ctx, kgo.TryCommit))
 	reader := franzClient(kgo.ConsumeTopics(topic), kgo.FetchIsolationLevel(kgo.ReadCommitted()))
 	expectValues("records", []string{"committed"}, franzRead(ctx, reader, 1))
 }

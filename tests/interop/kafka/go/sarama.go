@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"fmt"
 	"slices"
 	"time"
 
@@ -10,10 +9,10 @@ import (
 )
 
 var saramaChecks = map[string]func(context.Context){
-	"check_produce_with_each_compression":     saramaCompression,
-	"check_group_resumes_at_its_offsets":      saramaGroup,
-	"check_administration":                    saramaAdministration,
-	"check_transaction_commits_or_is_refused": saramaTransaction,
+	"check_produce_with_each_compression":  saramaCompression,
+	"check_group_resumes_at_its_offsets":   saramaGroup,
+	"check_administration":                 saramaAdministration,
+	"check_transaction_aborts_and_commits": saramaTransaction,
 }
 
 func saramaConfig() *sarama.Config {
@@ -43,7 +42,9 @@ func saramaProduce(topic string, values []string, config *sarama.Config) {
 }
 
 func saramaRead(topic string, count int) []string {
-	consumer := must(sarama.NewConsumer([]string{bootstrap}, saramaConfig()))
+	config := saramaConfig()
+	config.Consumer.IsolationLevel = sarama.ReadCommitted
+	consumer := must(sarama.NewConsumer([]string{bootstrap}, config))
 	defer consumer.Close()
 	partition := must(consumer.ConsumePartition(topic, 0, sarama.OffsetOldest))
 	defer partition.Close()
@@ -125,25 +126,21 @@ func saramaAdministration(ctx context.Context) {
 	check(admin.DeleteTopic(topic))
 }
 
-// A server without transactions must say so at once: a client that waits or retries looks like an outage.
 func saramaTransaction(context.Context) {
 	topic, _ := saramaTopic(1)
 	config := saramaConfig()
 	config.Producer.Idempotent = true
 	config.Producer.Transaction.ID = fresh("sarama")
 	config.Net.MaxOpenRequests = 1
-	start := time.Now()
-	producer, err := sarama.NewSyncProducer([]string{bootstrap}, config)
-	if err != nil {
-		fmt.Printf("refused after %s: %s\n", time.Since(start), err)
-		if time.Since(start) > 20*time.Second {
-			fail("too late")
-		}
-		return
+	producer := must(sarama.NewSyncProducer([]string{bootstrap}, config))
+	send := func(value string) {
+		check(producer.BeginTxn())
+		_, _, err := producer.SendMessage(&sarama.ProducerMessage{Topic: topic, Value: sarama.StringEncoder(value)})
+		check(err)
 	}
-	check(producer.BeginTxn())
-	_, _, err = producer.SendMessage(&sarama.ProducerMessage{Topic: topic, Value: sarama.StringEncoder("committed")})
-	check(err)
+	send("aborted")
+	check(producer.AbortTxn())
+	send("committed")
 	check(producer.CommitTxn())
 	expectValues("records", []string{"committed"}, saramaRead(topic, 1))
 }

@@ -41,8 +41,6 @@ import org.apache.kafka.common.KafkaException;
 import org.apache.kafka.common.TopicPartition;
 import org.apache.kafka.common.config.ConfigResource;
 import org.apache.kafka.common.errors.GroupNotEmptyException;
-import org.apache.kafka.common.errors.RetriableException;
-import org.apache.kafka.common.errors.TimeoutException;
 import org.apache.kafka.common.errors.TopicExistsException;
 import org.apache.kafka.common.errors.UnknownTopicOrPartitionException;
 import org.apache.kafka.common.serialization.Serdes;
@@ -79,7 +77,7 @@ public final class Checks {
         Map.entry("check_subscribe_by_pattern", Checks::subscribeByPattern),
         Map.entry("check_topic_administration", Checks::topicAdministration),
         Map.entry("check_group_administration", Checks::groupAdministration),
-        Map.entry("check_transaction_commits_or_is_refused", Checks::transaction),
+        Map.entry("check_transaction_aborts_and_commits", Checks::transaction),
         Map.entry("check_streams_word_count", Checks::streamsWordCount),
         Map.entry("check_streams_restores_from_a_compacted_changelog", Checks::streamsRestore));
 
@@ -379,19 +377,13 @@ public final class Checks {
 
     // ---- transactions and streams ----
 
-    /** A server without transactions must say so at once: a client that waits or retries looks like an outage. */
     private static void transaction() throws Exception {
         String topic = newTopic(1);
-        try (KafkaProducer<String, String> producer = producer("transactional.id", fresh("java"), "max.block.ms", "20000")) {
-            try {
-                producer.initTransactions();
-            } catch (KafkaException error) {
-                System.out.println("refused: " + error);
-                if (error instanceof TimeoutException || error instanceof RetriableException) {
-                    throw error;
-                }
-                return;
-            }
+        try (KafkaProducer<String, String> producer = producer("transactional.id", fresh("java"))) {
+            producer.initTransactions();
+            producer.beginTransaction();
+            producer.send(new ProducerRecord<>(topic, "aborted")).get();
+            producer.abortTransaction();
             producer.beginTransaction();
             producer.send(new ProducerRecord<>(topic, "committed"));
             producer.commitTransaction();

@@ -193,22 +193,15 @@ const checks = {
     await eventually('deletion', async () => !(await admin.listTopics()).includes(topic))
   },
 
-  // A server without transactions must say so at once: a client that waits or retries looks like an outage.
-  async check_transaction_commits_or_is_refused() {
+  async check_transaction_aborts_and_commits() {
     const topic = await newTopic()
     const producer = kafka.producer({ transactionalId: fresh('kafkajs'), idempotent: true, maxInFlightRequests: 1 })
-    const start = Date.now()
-    let transaction
-    try {
-      await producer.connect()
-      transaction = await producer.transaction()
-    } catch (error) {
-      console.log(`refused after ${Date.now() - start} ms: ${error}`)
-      assert(Date.now() - start < 20_000 && !error.retriable, 'not a final error')
-      return
+    await producer.connect()
+    for (const value of ['aborted', 'committed']) {
+      const transaction = await producer.transaction()
+      await transaction.send({ topic, messages: [{ value }] })
+      await (value === 'aborted' ? transaction.abort() : transaction.commit())
     }
-    await transaction.send({ topic, messages: [{ value: 'committed' }] })
-    await transaction.commit()
     assert.deepEqual(values(await readAll(topic, 1)), ['committed'])
   },
 }

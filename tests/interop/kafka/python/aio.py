@@ -3,11 +3,10 @@
 import asyncio
 import contextlib
 import ssl
-import time
 
 from aiokafka import AIOKafkaConsumer, AIOKafkaProducer, TopicPartition
 from aiokafka.admin import AIOKafkaAdminClient, NewPartitions, NewTopic
-from aiokafka.errors import KafkaError, KafkaTimeoutError, OffsetOutOfRangeError
+from aiokafka.errors import OffsetOutOfRangeError
 from common import BOOTSTRAP, TLS_DIR, expect, fresh, selected_check, tls_file
 
 CONFIG = {"bootstrap_servers": BOOTSTRAP}
@@ -157,18 +156,14 @@ async def check_administration():
         await admin.delete_topics([topic])
 
 
-async def check_transaction_commits_or_is_refused():
-    topic, start = await new_topic(), time.monotonic()
+async def check_transaction_aborts_and_commits():
+    topic = await new_topic()
     producer = AIOKafkaProducer(**CONFIG, transactional_id=fresh("aiokafka-txn"))
-    try:
-        async with asyncio.timeout(20):
-            await producer.start()
-    except KafkaError as error:
-        print(f"refused after {time.monotonic() - start:.1f} s: {error!r}")
-        assert not error.retriable and not isinstance(error, KafkaTimeoutError), "not a final error"
-        return
-    async with producer.transaction():
-        await producer.send_and_wait(topic, b"committed")
+    await producer.start()
+    for value, end in [(b"aborted", producer.abort_transaction), (b"committed", producer.commit_transaction)]:
+        await producer.begin_transaction()
+        await producer.send_and_wait(topic, value)
+        await end()
     await producer.stop()
     expect("records", [b"committed"], values(await read_partition(topic, 1, isolation_level="read_committed")))
 

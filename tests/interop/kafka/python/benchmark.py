@@ -1,6 +1,6 @@
 """Compares Varve with Apache Kafka: three servers each, three replicas, acks=all, and the same Kafka clients.
 
-    benchmark.py PROGRAM [--rounds N] [--quick]
+    benchmark.py PROGRAM [--rounds N] [--quick] [--transactions]
 
 KAFKA_CLASSPATH must contain Kafka's server and tools. The systems take turns, and only one of them runs at a time: the
 servers of the other are stopped with SIGSTOP.
@@ -133,7 +133,7 @@ class Varve(Cluster):
 
 
 class Kafka(Cluster):
-    def __init__(self, directory):
+    def __init__(self, directory, settings=""):
         os.mkdir(directory)
         ports = {node: KAFKA_PORT + 10 * node for node in (1, 2, 3)}
         self.bootstrap = ",".join(f"127.0.0.1:{port}" for port in ports.values())
@@ -144,6 +144,7 @@ class Kafka(Cluster):
             configs.append(data + ".properties")
             with open(configs[-1], "w") as file:
                 file.write(KAFKA_SERVER.format(node=node, voters=voters, port=port, controller_port=port + 1, data=data))
+                file.write(settings)
         format_data = ["kafka.tools.StorageTool", "format", "--cluster-id", "AAAAAAAAAAAAAAAAAAAAAQ", "--config"]
         for process in [start(java_command(*format_data, config), directory) for config in configs]:
             assert process.wait(60) == 0
@@ -289,6 +290,20 @@ def varve_client(program, scale):
     }
 
 
+def transactions(cluster, scale):
+    """Measures transactions with the Java client. Returns the results by name."""
+    with cluster.topic({}):
+        output = java("TransactionBenchmark", cluster.bootstrap, TOPIC, str(6 * scale))
+    results = {}
+    for line in output.splitlines():
+        producers, records, rate, median, p99 = line.split()
+        load = f"producers: {producers}, records: {records}"
+        results[f"{load}, transactions/s"] = [float(rate)]
+        results[f"{load}, from begin to read, median, µs"] = [float(median)]
+        results[f"{load}, from begin to read, 99th percentile, µs"] = [float(p99)]
+    return results
+
+
 def print_table(results):
     """Prints medians, and in brackets how many times better Varve is."""
     print("| | " + " | ".join(results) + " |")
@@ -307,10 +322,11 @@ def print_table(results):
 
 
 def main():
-    parser = argparse.ArgumentParser(usage="benchmark PROGRAM [--rounds N] [--quick]")
+    parser = argparse.ArgumentParser(usage="benchmark PROGRAM [--rounds N] [--quick] [--transactions]")
     parser.add_argument("program", help="the program varve")
     parser.add_argument("--rounds", type=int, default=3, help="number of measurements of each system (default: 3)")
     parser.add_argument("--quick", action="store_true", help="do a tenth of the work")
+    parser.add_argument("--transactions", action="store_true", help="measure only transactions, once")
     arguments = parser.parse_args()
     scale = 0.1 if arguments.quick else 1
     results = {name: {} for name in [VARVE, KAFKA_SYNC, KAFKA, VARVE_CLIENT]}
@@ -323,8 +339,15 @@ def main():
         cleanup.callback(varve.stop)
         wait(varve.ready)
         varve.signal(signal.SIGSTOP)
-        kafka = Kafka(os.path.join(directory, "kafka"))
+        # A setting of the servers, so that the log of the transaction coordinator is synced too.
+        settings = "log.flush.interval.messages=1\n" if arguments.transactions else ""
+        kafka = Kafka(os.path.join(directory, "kafka"), settings)
         cleanup.callback(kafka.stop)
+        if arguments.transactions:
+            # Kafka is first, because its servers are running.
+            synced = transactions(kafka, scale)
+            print_table({VARVE: transactions(varve, scale), KAFKA_SYNC: synced})
+            return
         # With `flush.messages=1`, every replica syncs a batch before it acknowledges it, as Varve does.
         systems = {VARVE: (varve, {}), KAFKA_SYNC: (kafka, {"flush.messages": "1"}), KAFKA: (kafka, {})}
         for number in range(arguments.rounds + 1):

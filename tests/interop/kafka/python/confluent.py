@@ -427,21 +427,82 @@ def check_compacted_topic_is_read_to_its_end():
     expect("record without a key", [KafkaError.INVALID_RECORD], errors)
 
 
-def check_transaction_commits_or_is_refused():
-    """A server without transactions must say so at once: a client that waits or retries looks like an outage."""
-    topic, start = new_topic(), time.monotonic()
-    producer = Producer(CONFIG | {"transactional.id": fresh("confluent-txn")})
-    try:
-        producer.init_transactions(20)
-    except KafkaException as exception:
-        error = exception.args[0]
-        print(f"refused after {time.monotonic() - start:.1f} s: {error}")
-        assert error.code() != KafkaError._TIMED_OUT and not error.retriable(), f"not a final error: {error!r}"
-        return
+def transactional_producer(name=None, **config):
+    producer = Producer(CONFIG | {"transactional.id": name or fresh("confluent-txn")} | config)
+    producer.init_transactions(90)
+    return producer
+
+
+def begin(producer, topic, records, partitions=(0,)):
+    """Begin a transaction, and write the records to each of the partitions."""
     producer.begin_transaction()
-    producer.produce(topic, b"committed")
-    producer.commit_transaction(20)
-    expect("records", [b"committed"], values(read_partition(topic, 1)))
+    for partition in partitions:
+        for record in records:
+            producer.produce(topic, record, partition=partition)
+    expect("records not sent", 0, producer.flush(60))
+
+
+def expect_fenced(producer):
+    try:
+        producer.commit_transaction(60)
+    except KafkaException as exception:
+        expect("error", KafkaError._FENCED, exception.args[0].code())
+    else:
+        raise AssertionError("a fenced producer has committed")
+
+
+def check_transaction_aborts_and_commits():
+    topic, producer = new_topic(2), transactional_producer()
+    for value in numbers(1, 4):
+        begin(producer, topic, [value], partitions=(0, 1))
+        (producer.abort_transaction if int(value) % 2 else producer.commit_transaction)(60)
+    for isolation, wanted in [("read_committed", [b"2", b"4"]), ("read_uncommitted", numbers(1, 4))]:
+        for partition in (0, 1):
+            source = consumer(**{"isolation.level": isolation})
+            source.assign([TopicPartition(topic, partition, OFFSET_BEGINNING)])
+            expect(f"{isolation}, partition {partition}", wanted, values(read(source, len(wanted))))
+            source.close()
+
+
+def check_transaction_holds_back_later_records():
+    topic, producer = new_topic(), transactional_producer(**{"transaction.timeout.ms": 300_000})
+    produce(topic, [b"before"])
+    begin(producer, topic, [b"open"])
+    produce(topic, [b"after"])
+    source = consumer(**{"isolation.level": "read_committed"})
+    source.assign([TopicPartition(topic, 0, OFFSET_BEGINNING)])
+    expect("stable records", [b"before"], values(read(source, 1)))
+    expect("stable end", 1, source.get_watermark_offsets(TopicPartition(topic, 0), 30)[1])
+    expect("records behind the open transaction", [], source.consume(1, 0.5))
+    producer.commit_transaction(60)
+    expect("records after the commit", [b"open", b"after"], values(read(source, 2)))
+    source.close()
+
+
+def check_transaction_of_a_former_instance_is_aborted():
+    topic, name = new_topic(), fresh("confluent-txn")
+    former = transactional_producer(name)
+    begin(former, topic, [b"former"])
+    producer = transactional_producer(name)
+    begin(producer, topic, [b"new"])
+    expect_fenced(former)
+    producer.commit_transaction(60)
+    expect("records", [b"new"], values(read_partition(topic, 1)))
+
+
+def check_transaction_commits_offsets():
+    topic, output, producer = new_topic(), new_topic(), transactional_producer()
+    produce(topic, numbers(1, 3))
+    source = consumer(**{"enable.auto.commit": False})
+    source.subscribe([topic])
+    read(source, 3, 90)
+    # The offset of the aborted transaction must not replace that of the committed one.
+    for offset, end in [(2, producer.commit_transaction), (3, producer.abort_transaction)]:
+        begin(producer, output, [b"%d" % offset])
+        producer.send_offsets_to_transaction([TopicPartition(topic, 0, offset)], source.consumer_group_metadata(), 60)
+        end(60)
+        expect("committed offset", 2, source.committed([TopicPartition(topic, 0)], 60)[0].offset)
+    source.close()
 
 
 selected_check(globals())()

@@ -5,7 +5,7 @@ import time
 from common import BOOTSTRAP, TLS_DIR, eventually, expect, fresh, selected_check, tls_file
 from kafka import KafkaAdminClient, KafkaConsumer, KafkaProducer, TopicPartition
 from kafka.admin import NewTopic
-from kafka.errors import KafkaError, KafkaTimeoutError, OffsetOutOfRangeError
+from kafka.errors import OffsetOutOfRangeError
 
 CONFIG = {"bootstrap_servers": BOOTSTRAP}
 if TLS_DIR:
@@ -141,18 +141,14 @@ def check_group_resumes_at_its_offsets():
         produce(topic, numbers(6, 9))
 
 
-def check_transaction_commits_or_is_refused():
-    topic, start = new_topic(), time.monotonic()
-    producer = KafkaProducer(**CONFIG, transactional_id=fresh("kafka-python-txn"), max_block_ms=20_000)
-    try:
-        producer.init_transactions()
-    except KafkaError as error:
-        print(f"refused after {time.monotonic() - start:.1f} s: {error!r}")
-        assert not error.retriable and not isinstance(error, KafkaTimeoutError), "not a final error"
-        return
-    producer.begin_transaction()
-    producer.send(topic, b"committed")
-    producer.commit_transaction()
+def check_transaction_aborts_and_commits():
+    topic = new_topic()
+    producer = KafkaProducer(**CONFIG, transactional_id=fresh("kafka-python-txn"))
+    producer.init_transactions()
+    for value, end in [(b"aborted", producer.abort_transaction), (b"committed", producer.commit_transaction)]:
+        producer.begin_transaction()
+        producer.send(topic, value).get(60)
+        end()
     producer.close()
     expect("records", [b"committed"], values(read_partition(topic, 1, isolation_level="read_committed")))
 

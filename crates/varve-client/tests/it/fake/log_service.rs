@@ -86,6 +86,7 @@ impl LogService for Node {
         Ok(Response::new(v1::GetTailResponse {
             log_start_offset: state.partitions[partition as usize].log_start,
             high_watermark: state.high_watermark(self.id, partition),
+            last_stable_offset: state.high_watermark(self.id, partition),
             ..Default::default()
         }))
     }

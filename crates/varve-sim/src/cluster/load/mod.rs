@@ -8,6 +8,7 @@ mod group_member;
 mod intruder;
 mod linearizable_reader;
 mod producer;
+mod transactions;
 
 use super::clock::SkewedClock;
 use super::journal::{Journal, TopicPartition};
@@ -30,6 +31,7 @@ use varve_env::{Blocking, Entropy, Env, SeededEntropy, TaskSpawn};
 pub(super) use backup_operator::check_copies;
 pub(super) use consumer::read_replica;
 pub(super) use producer::probe;
+pub(super) use transactions::read_after_transactions;
 
 /// The hosts of clients.
 pub(super) const CLIENT_HOSTS: [&str; 2] = ["client-1", "client-2"];
@@ -129,6 +131,9 @@ impl Load {
         }
         let entropy = SeededEntropy::new(self.seed ^ ((host as u64) << 48) ^ 0x6772);
         tasks.spawn_local(group_member::run(self.clone(), client.clone(), entropy));
+        if self.plan.has_transactions() {
+            tasks.spawn_local(transactions::run(self.clone(), client.clone(), host));
+        }
         if host == 0 && self.plan.backs_up {
             let client = self.connect(102, BACKUP_OPERATOR).await?;
             let operator = backup_operator::run(self.clone(), client, SeededEntropy::new(self.seed ^ 0x626B));

@@ -19,8 +19,8 @@ use crate::text::{human_duration, parse_duration, plural};
 /// Default time limit of `--wait`.
 const WAIT_TIMEOUT: &str = "60s";
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// The topic that stores consumer groups (`docs/consumer-groups.md`). It is not in the list of topics.
-const GROUPS_TOPIC: &str = "__groups";
+/// The topics that store consumer groups and transactions, once they are used. They are not in the list of topics.
+const INTERNAL_TOPICS: [&str; 2] = ["__groups", "__transactions"];
 
 const EXAMPLES: &str = "\
 Examples:
@@ -164,7 +164,7 @@ async fn affected_partitions(
     let listed: u32 = topics.iter().map(|topic| topic.partitions).sum();
     let mut names: Vec<String> = topics.into_iter().map(|topic| topic.name).collect();
     if health.partitions > listed {
-        names.push(GROUPS_TOPIC.to_owned());
+        names.extend(INTERNAL_TOPICS.map(str::to_owned));
     }
     let topics = connection.topics(names).await?;
     let servers = connection.servers().await?;

@@ -32,6 +32,7 @@ impl ConsumeRun<'_> {
             let noun = if numbers.len() == 1 { "partition" } else { "partitions" };
             verbosity.status(&format!("{verb} {noun} {} of topic {topic}", numbers.join(", ")));
         });
+        let builder = builder.isolation(self.args.isolation.into());
         let builder = builder.on_offset_reset(move |reset| verbosity.status(&describe_reset(reset)));
         let joined = tokio::select! {
             biased;

@@ -190,6 +190,8 @@ struct PartitionRow {
     records: Option<String>,
     log_start_offset: Option<u64>,
     high_watermark: Option<u64>,
+    /// Below the high watermark while a transaction is open.
+    last_stable_offset: Option<u64>,
     size_bytes: Option<u64>,
     /// The server that reported offsets and size: the leader, or another replica if the leader did not answer.
     seen_by: Option<u64>,
@@ -291,10 +293,16 @@ impl TopicDescription {
         }
         columns.extend(self.uses_store.then_some(Number("IN STORE")));
         columns.extend(self.is_restoring.then_some(Number("TO RESTORE")));
+        let shows_last_stable = self.has_open_transactions();
+        columns.extend(shows_last_stable.then_some(Number("LAST STABLE")));
         columns.push(State("STATE"));
         let mut table = Table::new(&columns);
-        self.partitions.iter().for_each(|partition| table.row(partition.cells(self)));
+        self.partitions.iter().for_each(|partition| table.row(partition.cells(self, shows_last_stable)));
         table.write(out)
+    }
+
+    fn has_open_transactions(&self) -> bool {
+        self.partitions.iter().any(|partition| partition.last_stable_offset < partition.high_watermark)
     }
 }
 
@@ -398,6 +406,7 @@ impl PartitionRow {
             records: partition_records_cell(topic, partition),
             log_start_offset: partition.log_start_offset,
             high_watermark: partition.high_watermark,
+            last_stable_offset: partition.last_stable_offset,
             size_bytes: partition.size_bytes,
             seen_by: partition.seen_by,
             term: partition.term,
@@ -406,7 +415,7 @@ impl PartitionRow {
         }
     }
 
-    fn cells(&self, topic: &TopicDescription) -> Vec<String> {
+    fn cells(&self, topic: &TopicDescription, shows_last_stable: bool) -> Vec<String> {
         let mut cells = vec![
             self.partition.to_string(),
             or_dash(self.leader_name.as_ref()),
@@ -426,6 +435,7 @@ impl PartitionRow {
         if topic.is_restoring {
             cells.push(or_dash(self.archive.as_ref().map(|archive| human_bytes(archive.restoring_bytes))));
         }
+        cells.extend(shows_last_stable.then(|| or_dash(self.last_stable_offset)));
         cells.push(self.state.clone());
         cells
     }
