@@ -274,6 +274,8 @@ impl Partition {
         let _builder = group.archive_work.wait_for_changes().await;
         let term = group.confirm_leadership().await?;
         if self.progress().high_watermark == Offset::default() {
+            // This saves a download. A backup always ends with a batch.
+            let until = until.filter(|time| log.last_append_time() > Some(*time));
             let log = self.cut_at(log.clone(), until).await?;
             if log.end() == Offset::default() {
                 return Ok(log.end());
@@ -406,7 +408,7 @@ impl Partition {
         log: ArchivedLog,
         until: Option<Timestamp>,
     ) -> Result<ArchivedLog, ArchiveWorkError> {
-        let Some(time) = until.filter(|time| log.last_append_time() > Some(*time)) else { return Ok(log) };
+        let Some(time) = until else { return Ok(log) };
         let manifest = self.manifest();
         for file in log.files().iter().rev().filter(|file| file.first_append_time <= time) {
             // A local file is found by its entry in the manifest.

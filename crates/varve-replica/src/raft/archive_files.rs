@@ -410,7 +410,9 @@ impl RaftGroup {
         let manifest = applied.manifest;
         let first_missing = local_files(&manifest, log.tail_start()).find(|file| !archive.has(file));
         let tail_start = first_missing.map_or(manifest.end(), |file| file.start);
-        let has_work = tail_start > log.tail_start() || archive.has_replaced(&manifest, log_start);
+        let lacks_directory = manifest.version() > 0 && !archive.exists();
+        let has_work =
+            lacks_directory || tail_start > log.tail_start() || archive.has_replaced(&manifest, log_start);
         let Some(last) = applied.last.filter(|_| has_work) else { return Ok(()) };
         // After a crash, the log must still contain the change that names the new files.
         wait_durable(log, last).await.map_err(|_| ArchiveError::Closed)?;

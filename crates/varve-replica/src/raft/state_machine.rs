@@ -306,7 +306,8 @@ fn without_producers(state: EndState) -> EndState {
 /// before it come later in the log. Without an archive, they were trimmed, so the log start offset is raised at once.
 /// With one, reads of these records fail until those entries are applied.
 fn starting_from(log: &PartitionLog, checkpoint: EndState) -> EndState {
-    if log.archive().exists() {
+    // After an import of files in a store, the directory of the archive may not exist yet.
+    if log.archive().exists() || checkpoint.manifest.version() > 0 {
         return checkpoint;
     }
     EndState { log_start_offset: checkpoint.log_start_offset.max(checkpoint.next_offset), ..checkpoint }

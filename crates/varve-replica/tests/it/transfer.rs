@@ -230,6 +230,23 @@ async fn a_faulty_store_never_gets_the_only_copy_and_never_changes_a_record() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_snapshot_after_an_import_keeps_the_records_that_are_only_in_a_store() {
+    let buckets = Buckets::new();
+    let mut source = buckets.scenario().await;
+    source.write(4).await;
+    let log = buckets.back_up(&source.leader().await, 2 * BATCH_RECORDS).await;
+
+    let mut restored = buckets.scenario().await;
+    restored.import(&log, None, &source.model).await;
+    restored.write(1).await;
+    // Deletes the segment with the import.
+    within(restored.leader().await.apply_retention(Timestamp::new(0))).await.unwrap();
+    restored.pass_time(1_000).await;
+    restored.add_learner(4).await;
+    restored.assert_all_read(&restored.model).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_restored_partition_equals_its_source_on_all_replicas() {
     let buckets = Buckets::new();
     let mut source = buckets.scenario().await;

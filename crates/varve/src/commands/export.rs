@@ -1,7 +1,7 @@
 //! `varve export`.
 
-use std::cell::Cell;
-use std::collections::BTreeSet;
+use std::cell::{Cell, LazyCell};
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Write, stderr};
 use std::ops::{ControlFlow, Range};
 use std::path::{Path, PathBuf};
@@ -16,7 +16,7 @@ use varve_server::offline::{Metadata, StoredOffsets, TopicSettings, read_metadat
 use varve_storage::{
     ArchivePart, Entry, EntryKind, Finding, Place, ReadOnlyStorage, Severity, nested_data_dirs,
 };
-use varve_types::{Batch, Offset, PartitionId, Timestamp, TopicName};
+use varve_types::{Batch, Offset, PartitionId, Timestamp, TopicName, TransactionOutcome};
 
 use crate::cli::{Verbosity, topic_name};
 use crate::commands::consume::check_partition;
@@ -306,6 +306,7 @@ impl<'a> Directory<'a> {
             Ok(ControlFlow::Break(())) => return written,
             Err(error) => report(&error.to_string()),
         }
+        let aborted = LazyCell::new(|| self.aborted_in_tail(id));
         // Unlike the archive, the tail has no gaps.
         let mut write_entry = |entry: Entry| {
             if entry.kind != EntryKind::Batch || entry.next_offset() <= expected {
@@ -318,6 +319,9 @@ impl<'a> Directory<'a> {
             }
             let wanted = entry.base_offset.max(expected)..entry.next_offset();
             expected = wanted.end;
+            if batch.is_transactional() && aborted.contains(&entry.base_offset) {
+                return ControlFlow::Continue(());
+            }
             write(batch, entry.append_time, wanted)
         };
         let read = self.storage.read_entries(id, &mut write_entry, &mut report_file);
@@ -330,6 +334,30 @@ impl<'a> Directory<'a> {
             report_missing(expected, end);
         }
         Ok(())
+    }
+
+    /// The base offsets of the aborted batches in the segments of a partition. Its checkpoint only knows those after the
+    /// archive, but segments also stand in for archive files that are not on this disk.
+    fn aborted_in_tail(&self, id: PartitionId) -> BTreeSet<Offset> {
+        let mut open = BTreeMap::<_, Vec<Offset>>::new();
+        let mut aborted = BTreeSet::new();
+        let mut note = |entry: Entry| {
+            let batch = entry.to_batch().ok().filter(|_| entry.kind == EntryKind::Batch);
+            if let Some(marker) = batch.as_ref().and_then(Batch::marker) {
+                let ended = open.remove(&marker.producer).unwrap_or_default();
+                if marker.outcome == TransactionOutcome::Abort {
+                    aborted.extend(ended);
+                }
+            } else if let Some((producer, ..)) =
+                batch.filter(Batch::is_transactional).and_then(|batch| batch.producer())
+            {
+                open.entry(producer).or_default().push(entry.base_offset);
+            }
+            ControlFlow::Continue(())
+        };
+        // The export itself reports errors and damage.
+        drop(self.storage.read_entries(id, &mut note, &mut |_| {}));
+        aborted
     }
 
     fn unknown_topic(&self, topic: &TopicName) -> Failure {
