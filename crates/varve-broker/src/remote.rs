@@ -4,8 +4,10 @@
 //! The cluster has a directory in the store, named after its id:
 //!
 //! ```text
+//! identity-<id>             written when the store is set; a server that does not see it changes nothing
 //! files/<upload>-<sha256>   archive files
 //! garbage                   since when each of them is not named by any manifest
+//! claims/<number>           the last rounds of the sweeper, which reveal a copy of the cluster
 //! probes/                   test objects, which are deleted at once
 //! ```
 
@@ -18,7 +20,7 @@ use futures::future::{join_all, try_join_all};
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use tokio::time::{sleep, timeout};
 use varve_authz::{Action, Object};
-use varve_controller::Command;
+use varve_controller::{ClusterStore, Command};
 use varve_env::store::{ObjectStore, StoreError, StoreErrorKind, StoreUrl};
 use varve_replica::{FileEntry, Place, upload_of_key};
 use varve_types::{ApiError, NodeId, Reason, Timestamp};
@@ -31,10 +33,11 @@ use crate::error::{metadata_error, store_error};
 use crate::forward::BrokerRequest;
 use crate::limits::{CHANGE_TIMEOUT, REPORTS_AT_ONCE};
 use crate::local_topics::{Topic, TopicPartition};
-use crate::stores::{NodeStores, decode_json, encode_json};
+use crate::stores::{Identity, NodeStores, StoreTask, decode_json, encode_json};
 
 const FILES: &str = "files";
 const GARBAGE: &str = "garbage";
+const CLAIMS: &str = "claims";
 const PROBES: &str = "probes";
 
 /// Longest time that a server has for trying a store. An operator waits for the result.
@@ -45,6 +48,9 @@ const GARBAGE_OBJECTS_MAX: usize = 200_000;
 
 /// Limit of the object [`GARBAGE`], in bytes.
 const GARBAGE_BYTES_MAX: u64 = 64 * GARBAGE_OBJECTS_MAX as u64;
+
+/// Claims that are listed. It is more than the metadata keep, so a longer listing has one of another cluster.
+const LISTED_CLAIMS_MAX: usize = 1000;
 
 /// Objects that are deleted at the same time.
 const DELETIONS_AT_ONCE: usize = 8;
@@ -62,7 +68,7 @@ pub enum StoreAccess {
 }
 
 impl Broker {
-    /// Sets the store for topics with remote storage, or removes it.
+    /// Sets the store for topics with remote storage, or removes it. The present address replaces a lost identity.
     ///
     /// # Errors
     /// `PERMISSION_DENIED`; as [`Broker::try_store`]; `CHANGE_REFUSED` while a topic has remote storage, or has records
@@ -72,20 +78,53 @@ impl Broker {
         self.topics.barrier().await?;
         let state = self.view.state();
         let address = url.as_ref().map(StoreUrl::as_str);
-        let replaces_store = state.store().is_some() && state.store() != address;
-        if replaces_store {
+        let unchanged = state.cluster_store().filter(|store| Some(store.url.as_str()) == address);
+        if unchanged.is_none() {
             state.check_store_unused().map_err(metadata_error)?;
         }
         let directory = url.as_ref().map(|url| url.join(&self.view.identity.cluster_id));
         if let Some(directory) = &directory {
             self.try_store(directory, StoreAccess::Write).await?;
+            if let Some(store) = unchanged
+                && self.has_identity(directory, store.id).await?
+            {
+                return Ok(());
+            }
         }
-        if replaces_store {
+        if state.store().is_some() {
             self.check_files_are_in(directory.as_ref()).await?;
         }
-        self.topics.change_metadata(Command::SetStore { url: address.map(str::to_owned) }).await?;
+        let store = match address.zip(directory) {
+            Some((url, directory)) => {
+                Some(ClusterStore { url: url.to_owned(), id: self.write_identity(&directory).await? })
+            }
+            None => None,
+        };
+        self.topics.change_metadata(Command::SetStore { store }).await?;
         tracing::info!(store = address, "the cluster's store was changed");
         Ok(())
+    }
+
+    async fn has_identity(&self, directory: &StoreUrl, id: u64) -> Result<bool, ApiError> {
+        let store = self.stores.open(directory).map_err(store_error)?;
+        match store.get(&Identity::Cluster(id).key(), 0..1).await {
+            Ok(_) => Ok(true),
+            Err(error) if error.kind == StoreErrorKind::NotFound => Ok(false),
+            Err(error) => Err(store_error(error)),
+        }
+    }
+
+    /// Gives a directory a new identity, which every server that answers must see. Returns its id.
+    async fn write_identity(&self, directory: &StoreUrl) -> Result<u64, ApiError> {
+        let id = self.env.entropy.next_u64();
+        let key = Identity::Cluster(id).key();
+        let body = Bytes::from_static(
+            b"The servers of Varve recognize their store by this object. Do not delete it.\n",
+        );
+        let store = self.stores.open(directory).map_err(store_error)?;
+        in_time(directory, store.put_verified(&key, body)).await.map_err(store_error)?;
+        self.try_store(directory, StoreAccess::Read { key }).await?;
+        Ok(id)
     }
 
     /// Checks that a directory has all files that partitions have in the present store.
@@ -103,7 +142,9 @@ impl Broker {
         .await?;
         let Some(partition) = missing else { return Ok(()) };
         let advice = match directory {
-            Some(directory) => format!("copy the directory {} to {directory}", self.view.identity.cluster_id),
+            Some(directory) => {
+                format!("copy the directory {}/{FILES} to {directory}", self.view.identity.cluster_id)
+            }
             None => "wait until retention has deleted them".to_owned(),
         };
         let message = format!("{partition} has records in the present store: {advice}, or delete the topic");
@@ -227,18 +268,43 @@ impl Broker {
             _ => store_error(error),
         })
     }
+}
 
-    /// Deletes the files in the cluster's store that no manifest has named for the garbage age.
-    async fn sweep(&self, url: &str) -> Result<(), ApiError> {
-        let directory = self.stores.cluster_directory(url).map_err(store_error)?;
-        let store = self.stores.open(&directory).map_err(store_error)?;
+/// Deletes the files in the cluster's store that no manifest has named for the garbage age.
+///
+/// The files need no leases. Each upload has a key of its own, so a file that no manifest names can only be named again
+/// by an upload or a branch that is in progress, and their requests time out long before the garbage age.
+struct Sweeper<'a> {
+    broker: &'a Broker,
+    target: &'a ClusterStore,
+    store: Arc<dyn ObjectStore>,
+}
+
+impl<'a> Sweeper<'a> {
+    fn new(broker: &'a Broker, target: &'a ClusterStore) -> Self {
+        Self { broker, target, store: broker.stores.open_identified(broker.stores.cluster_directory(target)) }
+    }
+
+    async fn round(&self) -> Result<(), ApiError> {
+        let Self { broker, target, store } = self;
+        if self.claim().await? == Claimed::Shared {
+            // The other cluster may need what this one has taken for garbage, so all ages begin again.
+            store.delete(GARBAGE).await.map_err(store_error)?;
+            let directory = broker.stores.cluster_directory(target).url;
+            let message = format!(
+                "a copy of this cluster has used {directory}, and may need them: stop the copy or give it another store, \
+                 and then delete {CLAIMS}/ there"
+            );
+            return Err(ApiError::new(Reason::ChangeRefused, message));
+        }
         // The listing comes first. A file that is uploaded and committed during the round is then not in it.
-        let mut unnamed: BTreeSet<u64> = list_uploads(&*store).await?.into_keys().collect();
+        let mut unnamed: BTreeSet<u64> = list_uploads(&**store).await?.into_keys().collect();
         if !unnamed.is_empty() {
-            self.for_each_remote_file(|_, upload, _| {
-                unnamed.remove(&upload);
-            })
-            .await?;
+            broker
+                .for_each_remote_file(|_, upload, _| {
+                    unnamed.remove(&upload);
+                })
+                .await?;
         }
         let before = match store.get_all(GARBAGE, GARBAGE_BYTES_MAX).await {
             Ok(bytes) => Garbage::decode(&bytes),
@@ -246,14 +312,14 @@ impl Broker {
             Err(error) => return Err(store_error(error)),
         };
         let garbage =
-            before.as_ref().unwrap_or(&Garbage::default()).after_round(&unnamed, self.peers.append_time());
+            before.as_ref().unwrap_or(&Garbage::default()).after_round(&unnamed, broker.peers.append_time());
         if before.as_ref() != Some(&garbage) {
             store.put_verified(GARBAGE, garbage.encode()).await.map_err(store_error)?;
         }
-        let age = self.stores.timing().garbage_age;
-        let expired = garbage.expired(self.peers.retention_time(age), age);
-        if !expired.is_empty() && self.view.state().store() == Some(url) {
-            delete_uploads(&*store, &expired).await.map_err(store_error)?;
+        let age = broker.stores.timing().garbage_age;
+        let expired = garbage.expired(broker.peers.retention_time(age), age);
+        if !expired.is_empty() && broker.view.state().cluster_store() == Some(*target) {
+            delete_uploads(&**store, &expired).await.map_err(store_error)?;
             tracing::info!(
                 files = expired.len(),
                 "deleted files that no topic needs from the cluster's store"
@@ -261,14 +327,48 @@ impl Broker {
         }
         Ok(())
     }
+
+    /// Commits a random number to the metadata, and then writes it to the store.
+    ///
+    /// A cluster that was started from snapshots of the disks has the same id and the same store as its original, and
+    /// neither can know which one it is. But their claims differ, and so each finds one that its metadata lack.
+    async fn claim(&self) -> Result<Claimed, ApiError> {
+        let Self { broker, store, .. } = self;
+        let key_of = |claim: &u64| format!("{CLAIMS}/{claim:016x}");
+        let listed = store.list(CLAIMS).map_ok(|object| object.key).take(LISTED_CLAIMS_MAX);
+        let listed: Vec<String> = listed.try_collect().await.map_err(store_error)?;
+        // After the listing, so that the metadata have the claims of a former leader.
+        broker.topics.barrier().await?;
+        let own: Vec<String> = broker.view.state().store_claims().iter().map(key_of).collect();
+        if let Some((newest, older)) = own.split_last() {
+            // While the store fails, no claim is added. The metadata would otherwise forget one that is still there.
+            if !listed.contains(newest) {
+                store.put_verified(newest, Bytes::new()).await.map_err(store_error)?;
+            }
+            for key in older.iter().filter(|key| listed.contains(key)) {
+                store.delete(key).await.map_err(store_error)?;
+            }
+        }
+        let claim = broker.env.entropy.next_u64();
+        broker.topics.change_metadata(Command::ClaimStore { claim }).await?;
+        store.put_verified(&key_of(&claim), Bytes::new()).await.map_err(store_error)?;
+        Ok(if listed.iter().all(|key| own.contains(key)) { Claimed::Alone } else { Claimed::Shared })
+    }
+}
+
+/// Whether another cluster has claimed the same directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Claimed {
+    Alone,
+    Shared,
 }
 
 /// Tries the cluster's store periodically, for the health of this node. Never returns.
 pub(crate) async fn probe_store(view: ClusterView, stores: NodeStores) {
     let key = format!("{PROBES}/server-{}", view.this());
     loop {
-        let url = wait_for_store(&view).await;
-        let probed = async { probe(&*stores.open(&stores.cluster_directory(&url)?)?, &key).await }.await;
+        let store = wait_for_store(&view).await;
+        let probed = probe(&*stores.open_identified(stores.cluster_directory(&store)), &key).await;
         match (&probed, stores.is_up()) {
             (Err(error), None | Some(true)) => tracing::warn!(%error, "cannot use the cluster's store"),
             (Ok(()), Some(false)) => tracing::info!("the cluster's store works again"),
@@ -277,7 +377,7 @@ pub(crate) async fn probe_store(view: ClusterView, stores: NodeStores) {
         stores.set_probe(Some(probed));
         let mut metadata = view.metadata.follow();
         let has_changed =
-            metadata.wait_for(|state| state.store() != Some(url.as_str())).map(|found| found.is_ok());
+            metadata.wait_for(|state| state.cluster_store() != Some(&store)).map(|found| found.is_ok());
         tokio::select! {
             biased;
             true = has_changed => stores.set_probe(None),
@@ -289,23 +389,30 @@ pub(crate) async fn probe_store(view: ClusterView, stores: NodeStores) {
 /// Sweeps the cluster's store periodically while this node leads the controller. Never returns.
 pub(crate) async fn sweep_store(broker: Arc<Broker>) {
     loop {
-        let url = wait_for_store(&broker.view).await;
+        wait_for_store(&broker.view).await;
         sleep(broker.stores.timing().sweep_interval).await;
-        if broker.view.controller_leader() == Some(broker.view.this())
-            && broker.view.state().store() == Some(url.as_str())
-            && let Err(error) = broker.sweep(&url).await
-        {
-            tracing::warn!(%error, "cannot delete unused files from the cluster's store: trying again later");
-        }
+        sweep_if_leading(&broker).await;
     }
 }
 
-/// Waits until the cluster has a store, and returns its address.
-async fn wait_for_store(view: &ClusterView) -> String {
+async fn sweep_if_leading(broker: &Broker) {
+    let is_leading = broker.view.controller_leader() == Some(broker.view.this());
+    let store = broker.view.state().cluster_store().cloned();
+    let failure = match store {
+        Some(store) if is_leading => Sweeper::new(broker, &store).round().await.err(),
+        _ => None,
+    };
+    let describe =
+        |error: ApiError| format!("has not deleted unused files from the cluster's store: {}", error.message);
+    broker.stores.set_failed_task(StoreTask::Sweep, failure.map(describe));
+}
+
+/// Waits until the cluster has a store.
+async fn wait_for_store(view: &ClusterView) -> ClusterStore {
     let mut metadata = view.metadata.follow();
     loop {
-        if let Some(url) = metadata.borrow_and_update().store() {
-            return url.to_owned();
+        if let Some(store) = metadata.borrow_and_update().cluster_store() {
+            return store.clone();
         }
         next_change(&mut metadata).await;
     }
@@ -401,10 +508,10 @@ impl Garbage {
 
 #[cfg(test)]
 mod tests {
-    use varve_env::store::StoreFaults;
+    use varve_env::store::{StoreFaults, Stores};
 
     use super::*;
-    use crate::test_cluster::{TestCluster, anyone, within};
+    use crate::test_cluster::{CLUSTER_ID, TestCluster, anyone, until, within};
 
     const AGE: Duration = Duration::from_millis(100);
 
@@ -456,5 +563,80 @@ mod tests {
         assert_eq!(unshared.unwrap_err().reason, Reason::StoreRejected);
         within(broker.set_store(&anyone(), Some(url.clone()))).await.unwrap();
         assert_eq!(broker.view.state().store(), Some(url.as_str()));
+    }
+
+    /// A cluster with a store, and its directory there.
+    async fn cluster_with_store() -> (TestCluster, StoreUrl) {
+        let cluster = TestCluster::start(1).await;
+        let url: StoreUrl = "/mnt/log".parse().unwrap();
+        within(cluster.any().set_store(&anyone(), Some(url.clone()))).await.unwrap();
+        (cluster, url.join(CLUSTER_ID))
+    }
+
+    /// Writes a file that no manifest names. Returns a function that tells whether it exists.
+    async fn upload(cluster: &TestCluster, directory: &StoreUrl) -> impl Fn() -> bool + use<> {
+        let key = format!("{FILES}/{:016x}-{:064x}", 1, 1);
+        let stores = cluster.stores.clone();
+        let directory = directory.clone();
+        stores.open(&directory).unwrap().put(&key, "x".into()).await.unwrap();
+        move || stores.objects(&directory).iter().any(|object| object.key == key)
+    }
+
+    async fn sweep(cluster: &TestCluster) -> String {
+        within(sweep_if_leading(cluster.any())).await;
+        cluster.any().stores.problems().join("; ")
+    }
+
+    #[tokio::test]
+    async fn server_that_misses_the_identity_says_so_and_deletes_nothing() {
+        let (cluster, directory) = cluster_with_store().await;
+        let broker = cluster.any();
+        let store = broker.view.state().cluster_store().cloned().unwrap();
+        let set_again = async || within(broker.set_store(&anyone(), store.url.parse().ok())).await.unwrap();
+        set_again().await;
+        assert_eq!(broker.view.state().cluster_store(), Some(&store));
+
+        cluster.stores.remove(&directory, &Identity::Cluster(store.id).key());
+        let exists = upload(&cluster, &directory).await;
+        until("the probe fails", async || (broker.stores.is_up() == Some(false)).then_some(())).await;
+        assert!(broker.stores.problems()[0].contains("not the store that was set"));
+        assert!(sweep(&cluster).await.contains("has not deleted unused files"));
+        assert!(exists());
+
+        set_again().await;
+        until("the store works", async || sweep(&cluster).await.is_empty().then_some(())).await;
+        until("the file is deleted", async || (sweep(&cluster).await.is_empty() && !exists()).then_some(()))
+            .await;
+    }
+
+    #[tokio::test]
+    async fn neither_a_cluster_nor_its_copy_deletes_files_until_an_operator_has_decided() {
+        let (original, directory) = cluster_with_store().await;
+        // More rounds than the metadata keep claims.
+        for _ in 0..40 {
+            assert_eq!(sweep(&original).await, "");
+        }
+        assert_eq!(original.stores.objects(&directory.join(CLAIMS)).len(), 2);
+        let copy = TestCluster::start_beside(&original, CLUSTER_ID).await;
+        let snapshot = original.any().view.state();
+        let claims = snapshot.store_claims().iter().map(|claim| Command::ClaimStore { claim: *claim });
+        for command in claims.chain([Command::SetStore { store: snapshot.cluster_store().cloned() }]) {
+            within(copy.any().topics.change_metadata(command)).await.unwrap();
+        }
+
+        // The copy comes first, and deletes the claims that both know.
+        for _ in 0..3 {
+            assert_eq!(sweep(&copy).await, "");
+        }
+        let exists = upload(&original, &directory).await;
+        for cluster in [&original, &copy, &original, &copy] {
+            assert!(sweep(cluster).await.contains("a copy of this cluster"));
+        }
+        assert!(exists());
+
+        let claims = directory.join(CLAIMS);
+        original.stores.objects(&claims).iter().for_each(|claim| original.stores.remove(&claims, &claim.key));
+        until("the file is deleted", async || (sweep(&original).await.is_empty() && !exists()).then_some(()))
+            .await;
     }
 }

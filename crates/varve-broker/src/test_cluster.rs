@@ -46,6 +46,9 @@ const LOOK: Duration = Duration::from_millis(10);
 /// The address of all nodes. Nothing listens there.
 pub(crate) const NO_ADDR: &str = "127.0.0.1:1";
 
+/// The id of a cluster, unless a test chooses another one.
+pub(crate) const CLUSTER_ID: &str = "c1c1c1c1c1c1c1c1c1c1c1c1c1c1c1c1";
+
 pub(crate) struct TestCluster {
     pub(crate) brokers: BTreeMap<NodeId, Arc<Broker>>,
     /// The disks of the nodes.
@@ -199,7 +202,15 @@ impl TestCluster {
 
     /// The same, with a change of each broker before it is shared.
     pub(crate) async fn start_with(count: u64, change: impl Fn(&mut Broker)) -> Self {
-        let stores = MemoryStores::new(1, Env::real().clock);
+        Self::start_on(count, MemoryStores::new(1, Env::real().clock), CLUSTER_ID, change).await
+    }
+
+    /// A cluster of one node with the object stores of another cluster.
+    pub(crate) async fn start_beside(other: &Self, id: &str) -> Self {
+        Self::start_on(1, other.stores.clone(), id, |_| {}).await
+    }
+
+    async fn start_on(count: u64, stores: MemoryStores, id: &str, change: impl Fn(&mut Broker)) -> Self {
         let network = MemoryNetwork::new(Arc::new(SeededEntropy::new(1)));
         let voters: BTreeSet<NodeId> = (1..=count).map(NodeId::new).collect();
         let disks: BTreeMap<_, _> = voters.iter().map(|node| (*node, FaultyDisk::new(node.get()))).collect();
@@ -207,7 +218,7 @@ impl TestCluster {
         let mut tasks = JoinSet::new();
         let client = Arc::<TestClient>::default();
         for (node, disk) in &disks {
-            configs.push(config(&network, &client, &stores, *node, disk, &voters).await);
+            configs.push(config(&network, &client, &stores, id, *node, disk, &voters).await);
         }
         // All voters start an election. After split votes, the first one can take longer than a command waits.
         until("the controller has a leader", async || configs[0].view.controller_leader()).await;
@@ -320,6 +331,7 @@ async fn config(
     network: &MemoryNetwork,
     client: &Arc<TestClient>,
     stores: &MemoryStores,
+    cluster_id: &str,
     node: NodeId,
     disk: &FaultyDisk,
     voters: &BTreeSet<NodeId>,
@@ -338,7 +350,7 @@ async fn config(
     // Tests may register one more node, which does not run.
     let absent = NodeId::new(voters.len() as u64 + 1);
     let addresses = AddressBook::new(voters.iter().copied().chain([absent]).map(known).collect());
-    let identity = NodeIdentity { cluster_id: "c1".repeat(16), node_id: node, name: node.to_string() };
+    let identity = NodeIdentity { cluster_id: cluster_id.to_owned(), node_id: node, name: node.to_string() };
     let this = PeerIdentity { cluster: identity.cluster_bytes().unwrap(), node: node.get() };
     let tcp = Arc::clone(&env.network);
     let entropy = Arc::clone(&env.entropy);
@@ -371,7 +383,12 @@ async fn config(
         retention_interval: Duration::from_secs(3600),
         compaction_limits: CompactionLimits::default(),
         stores: Arc::new(stores.clone()),
-        store_timing: StoreTiming::default(),
+        // Tests start the rounds of the sweeper themselves.
+        store_timing: StoreTiming {
+            probe_interval: 10 * LOOK,
+            garbage_age: Duration::ZERO,
+            ..StoreTiming::default()
+        },
         group_retention: Duration::from_secs(3600),
         transaction_timeout_max: Duration::from_secs(3600),
         produce_bytes_in_flight_max: 1 << 20,

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    FeatureLevel, LastBackup, Node, Origin, ProducerIdentity, ProducerOwner, ScramMechanism, Secret,
-    SettingsChange, TopicSettings, User,
+    ClusterStore, FeatureLevel, LastBackup, Node, Origin, ProducerIdentity, ProducerOwner, ScramMechanism,
+    Secret, SettingsChange, TopicSettings, User,
 };
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
@@ -98,8 +98,13 @@ pub enum Command {
     },
     /// Sets or removes the cluster's store. Rejected while a topic has remote storage.
     SetStore {
-        /// Its address.
-        url: Option<String>,
+        /// The new store.
+        store: Option<ClusterStore>,
+    },
+    /// Adds a claim to [`Metadata::store_claims`](crate::Metadata::store_claims).
+    ClaimStore {
+        /// A random number.
+        claim: u64,
     },
     /// Records a complete backup, unless one that started later is known.
     RecordBackup(LastBackup),
@@ -355,6 +360,7 @@ impl Command {
             | Self::AlterTopic { .. }
             | Self::DeleteTopic { .. }
             | Self::SetStore { .. }
+            | Self::ClaimStore { .. }
             | Self::RecordBackup(_)
             | Self::InitProducer { .. }
             | Self::AllocateProducerIds { .. }
@@ -404,8 +410,9 @@ mod tests {
             br#"{"command":"register_node","name":"n1","rpc_addr":"h:1","gossip_addr":"h:2","rack":"a","feature_level":1}"#,
             br#"{"command":"register_node","name":"n1","rpc_addr":"h:1","gossip_addr":"h:2","rack":"a","feature_level":1,"replaces":3}"#,
             br#"{"command":"alter_topic","topic":"events","settings":{"remote_storage":true,"local_retention_ms":1,"local_retention_bytes":null}}"#,
-            br#"{"command":"set_store","url":"s3://bucket/prod"}"#,
-            br#"{"command":"set_store","url":null}"#,
+            br#"{"command":"set_store","store":{"url":"s3://bucket/prod","id":7}}"#,
+            br#"{"command":"set_store","store":null}"#,
+            br#"{"command":"claim_store","claim":7}"#,
             br#"{"command":"record_backup","store":"s3://backups","started_ms":5}"#,
             br#"{"command":"raise_feature_level","level":1}"#,
             br#"{"command":"update_node","node":1,"rpc_addr":"h:1","gossip_addr":"h:2","rack":"","feature_level":1}"#,

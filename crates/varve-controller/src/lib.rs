@@ -40,7 +40,7 @@ pub use limits::{
     REPORT_ENTRIES_MAX, SECRET_BYTES_MAX, USER_NAME_BYTES_MAX, USERS_MAX,
 };
 pub use liveness::Liveness;
-pub use metadata::{LastBackup, Metadata};
+pub use metadata::{ClusterStore, LastBackup, Metadata};
 pub use nodes::{Node, NodeState};
 pub use placements::Placement;
 pub use plan::plan;

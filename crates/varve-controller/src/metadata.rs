@@ -5,7 +5,7 @@ mod replicas;
 mod store;
 mod topics;
 
-pub use store::LastBackup;
+pub use store::{ClusterStore, LastBackup};
 
 use crate::limits::SKIPPED_IDS;
 use crate::nodes::{NodeDescription, Nodes};
@@ -36,7 +36,9 @@ pub struct Metadata {
     nodes: Arc<Nodes>,
     placements: Placements,
     #[serde(skip_serializing_if = "Option::is_none")]
-    store: Option<String>,
+    store: Option<ClusterStore>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    store_claims: Vec<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     last_backup: Option<LastBackup>,
     feature_level: FeatureLevel,
@@ -53,7 +55,9 @@ struct StoredMetadata {
     users: Arc<Users>,
     nodes: Arc<Nodes>,
     placements: StoredPlacements,
-    store: Option<String>,
+    store: Option<ClusterStore>,
+    #[serde(default)]
+    store_claims: Vec<u64>,
     last_backup: Option<LastBackup>,
     feature_level: FeatureLevel,
     revision: u64,
@@ -70,6 +74,7 @@ impl From<StoredMetadata> for Metadata {
             users: stored.users,
             nodes: stored.nodes,
             store: stored.store,
+            store_claims: stored.store_claims,
             last_backup: stored.last_backup,
             feature_level: stored.feature_level,
             revision: stored.revision,
@@ -88,6 +93,7 @@ impl Default for Metadata {
             nodes: Arc::default(),
             placements: Placements::default(),
             store: None,
+            store_claims: Vec::new(),
             last_backup: None,
             feature_level: FeatureLevel::default(),
             revision: 0,
@@ -322,7 +328,8 @@ impl Metadata {
                 self.alter_topic(topic, *partitions, *replication_factor, settings, alive)
             }
             Command::DeleteTopic { topic } => self.delete_topic(topic),
-            Command::SetStore { url } => self.set_store(url.as_deref()),
+            Command::SetStore { store } => self.set_store(store.as_ref()),
+            Command::ClaimStore { claim } => self.claim_store(*claim),
             Command::RecordBackup(backup) => self.record_backup(backup),
             Command::InitProducer { name, owner } => {
                 let identity = Arc::make_mut(&mut self.producers).init(name, owner.as_ref())?;
@@ -537,7 +544,9 @@ mod tests {
     fn remote_storage_needs_a_store_and_keeps_it_from_changing() {
         let mut metadata = with_one_node();
         metadata.apply(&create("a", 1)).unwrap();
-        let set_store = |url: Option<&str>| Command::SetStore { url: url.map(str::to_owned) };
+        let set_store = |url: Option<&str>| Command::SetStore {
+            store: url.map(|url| ClusterStore { url: url.to_owned(), id: 1 }),
+        };
         let change = |settings| Command::AlterTopic {
             topic: "a".to_owned(),
             partitions: None,
@@ -560,6 +569,15 @@ mod tests {
         metadata.apply(&remote(false)).unwrap();
         metadata.apply(&set_store(None)).unwrap();
         assert_eq!(metadata.store(), None);
+    }
+
+    #[test]
+    fn only_the_newest_claims_on_the_store_are_kept() {
+        let mut metadata = Metadata::default();
+        for claim in 0..100 {
+            metadata.apply(&Command::ClaimStore { claim }).unwrap();
+        }
+        assert_eq!(Metadata::decode(&metadata.encode()).unwrap().store_claims(), Vec::from_iter(68..100));
     }
 
     #[test]

@@ -237,7 +237,7 @@ impl Reconciler {
             }
         }
         let this = self.store.view.this();
-        let remote: Option<Arc<str>> = metadata.store().map(Arc::from);
+        let remote = metadata.cluster_store().cloned().map(Arc::new);
         let mut wanted = BTreeMap::new();
         for (name, topic) in metadata.topics() {
             let Ok(name) = TopicName::new(name) else { continue };

@@ -5,6 +5,19 @@ use varve_types::Timestamp;
 
 use crate::{Metadata, MetadataError, Response, TopicSettings};
 
+/// The claims that the metadata keep. A store has the last two, but a delayed request can write an earlier one again.
+const STORE_CLAIMS_MAX: usize = 32;
+
+/// The store for topics with remote storage.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClusterStore {
+    /// Its address.
+    pub url: String,
+    /// The random number that was written to the store when it was set. An address can lead to different stores on
+    /// different servers, for example if one lacks a mount.
+    pub id: u64,
+}
+
 /// The newest complete backup of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LastBackup {
@@ -18,7 +31,20 @@ impl Metadata {
     /// The address of the store for topics with remote storage.
     #[must_use]
     pub fn store(&self) -> Option<&str> {
-        self.store.as_deref()
+        self.store.as_ref().map(|store| store.url.as_str())
+    }
+
+    /// The store for topics with remote storage.
+    #[must_use]
+    pub fn cluster_store(&self) -> Option<&ClusterStore> {
+        self.store.as_ref()
+    }
+
+    /// The last random numbers with which this cluster has marked its store, oldest first. A copy of the cluster
+    /// continues with other numbers, so that each of the two finds claims in the store that it does not know.
+    #[must_use]
+    pub fn store_claims(&self) -> &[u64] {
+        &self.store_claims
     }
 
     /// The newest complete backup.
@@ -50,12 +76,22 @@ impl Metadata {
         }
     }
 
-    pub(super) fn set_store(&mut self, url: Option<&str>) -> Result<Response, MetadataError> {
-        if self.store() == url {
+    pub(super) fn set_store(&mut self, store: Option<&ClusterStore>) -> Result<Response, MetadataError> {
+        if self.cluster_store() == store {
             return Ok(Response::Done);
         }
-        self.check_store_unused()?;
-        self.store = url.map(str::to_owned);
+        if self.store() != store.map(|store| store.url.as_str()) {
+            self.check_store_unused()?;
+        }
+        self.store = store.cloned();
+        self.changed(Response::Done)
+    }
+
+    pub(super) fn claim_store(&mut self, claim: u64) -> Result<Response, MetadataError> {
+        if self.store_claims.len() >= STORE_CLAIMS_MAX {
+            self.store_claims.remove(0);
+        }
+        self.store_claims.push(claim);
         self.changed(Response::Done)
     }
 

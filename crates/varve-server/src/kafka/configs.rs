@@ -729,7 +729,8 @@ mod tests {
             set(&mut change, name, Some(value), 3).map_err(|error| error.code)?;
         }
         let mut metadata = Metadata::default();
-        metadata.apply(&varve_controller::Command::SetStore { url: Some("s3://bucket".to_owned()) }).unwrap();
+        let store = Some(varve_controller::ClusterStore { url: "s3://bucket".to_owned(), id: 1 });
+        metadata.apply(&varve_controller::Command::SetStore { store }).unwrap();
         changed(&metadata, TopicSettings::default(), &change).map_err(|error| error.code)
     }
 
