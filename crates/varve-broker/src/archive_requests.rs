@@ -7,17 +7,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::{Instant, timeout};
-use varve_env::store::StoreUrl;
 use varve_replica::{ArchiveWorkError, ArchivedLog, BatchId, FileEntry, Mark, MarkId, Partition};
 use varve_types::{ApiError, Offset, Reason, Timestamp};
 
 use crate::access::RequestContext;
 use crate::broker::Broker;
-use crate::error::{archive_work_error, store_error, timed_out};
+use crate::error::{archive_work_error, timed_out};
 use crate::forward::{ArchiveAnswer, ArchiveRequest, BrokerRequest};
 use crate::local_topics::TopicPartition;
 use crate::route::{Route, Router, is_misrouted};
 use crate::shutdown::Shutdown;
+use crate::stores::IdentifiedUrl;
 
 /// Longest time for a request that moves no file.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -106,9 +106,9 @@ impl<'a> LeaderArchive<'a> {
         &self,
         mark: MarkId,
         file: &FileEntry,
-        store: &StoreUrl,
+        store: &IdentifiedUrl,
     ) -> Result<FileEntry, ApiError> {
-        let request = ArchiveRequest::BackUpFile { mark, store: store.to_string() };
+        let request = ArchiveRequest::BackUpFile { mark, store: store.clone() };
         decode_file(self.call(request, encode_file(file)).await?.1)
     }
 
@@ -116,9 +116,9 @@ impl<'a> LeaderArchive<'a> {
         &self,
         mark: MarkId,
         offsets: Range<Offset>,
-        store: &StoreUrl,
+        store: &IdentifiedUrl,
     ) -> Result<FileEntry, ApiError> {
-        let request = ArchiveRequest::BackUpTail { mark, offsets, store: store.to_string() };
+        let request = ArchiveRequest::BackUpTail { mark, offsets, store: store.clone() };
         decode_file(self.call(request, Bytes::new()).await?.1)
     }
 
@@ -229,7 +229,6 @@ impl Broker {
         body: Bytes,
     ) -> Result<(ArchiveAnswer, Bytes), ApiError> {
         let failed = |error| work_error(error, target);
-        let open = |store: &str| store.parse().and_then(|url| self.stores.open(&url)).map_err(store_error);
         Ok(match request {
             ArchiveRequest::Mark => {
                 let Mark { id, log, end, high_watermark, tail_bytes } =
@@ -241,12 +240,12 @@ impl Broker {
                 (ArchiveAnswer::BatchId(id), Bytes::new())
             }
             ArchiveRequest::BackUpFile { mark, store } => {
-                let store = open(&store)?;
+                let store = self.stores.open_identified(store);
                 let file = replica.back_up_file(mark, &decode_file(body)?, &*store).await.map_err(failed)?;
                 (ArchiveAnswer::File, encode_file(&file))
             }
             ArchiveRequest::BackUpTail { mark, offsets, store } => {
-                let store = open(&store)?;
+                let store = self.stores.open_identified(store);
                 let file = replica.back_up_tail(mark, offsets, &*store).await.map_err(failed)?;
                 (ArchiveAnswer::File, encode_file(&file))
             }

@@ -12,6 +12,7 @@ use varve_net::PeerClient;
 use varve_replica::{CompactionLimits, Peers, RaftTiming};
 use varve_storage::Storage;
 
+use crate::backup::maintain_copy_leases;
 use crate::cluster::{ClusterClient, ClusterView, ServerList};
 use crate::cpu_pool::CpuPool;
 use crate::forward::Forwarder;
@@ -113,7 +114,7 @@ pub struct BrokerConfig {
     pub compaction_limits: CompactionLimits,
     /// Opens object stores.
     pub stores: Arc<dyn Stores>,
-    /// The timing of the periodic work on the cluster's store.
+    /// The timing of the work on stores.
     pub store_timing: StoreTiming,
     /// A consumer group is deleted after this time without members and commits.
     pub group_retention: Duration,
@@ -232,6 +233,7 @@ impl Broker {
         tasks.spawn(broker.coordinate_transactions().boxed());
         tasks.spawn(sweep_transactions(Arc::clone(&broker)).boxed());
         tasks.spawn(sweep_store(Arc::clone(&broker)).boxed());
+        tasks.spawn(maintain_copy_leases(Arc::clone(&broker)).boxed());
         if broker.env.telemetry.exposition().is_some() {
             tasks.spawn(measure_groups(Arc::clone(&broker)).boxed());
         }

@@ -33,6 +33,7 @@ use crate::limits::{
     STREAM_PIECE_BYTES_SMALL,
 };
 use crate::local_topics::{Replica, TopicPartition};
+use crate::stores::IdentifiedUrl;
 
 /// Longest wait for an answer to a read that does not wait for new records.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
@@ -102,7 +103,7 @@ pub(crate) enum BrokerRequest<G = (), T = ()> {
     Health,
 }
 
-/// A call of the method of [`Partition`] that has the same name. Stores are named by their addresses.
+/// A call of the method of [`Partition`] that has the same name.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum ArchiveRequest {
@@ -111,9 +112,9 @@ pub(crate) enum ArchiveRequest {
     /// The answer is [`ArchiveAnswer::BatchId`].
     BatchIdBefore { mark: MarkId, end: Offset },
     /// The body has the file's entry. The answer is [`ArchiveAnswer::File`].
-    BackUpFile { mark: MarkId, store: String },
+    BackUpFile { mark: MarkId, store: IdentifiedUrl },
     /// The answer is [`ArchiveAnswer::File`].
-    BackUpTail { mark: MarkId, offsets: Range<Offset>, store: String },
+    BackUpTail { mark: MarkId, offsets: Range<Offset>, store: IdentifiedUrl },
     /// The answer is [`ArchiveAnswer::Step`].
     ArchiveStep { until: Option<Timestamp>, end: Option<Offset> },
     /// The body has the log. The answer is [`ArchiveAnswer::Imported`].

@@ -26,16 +26,23 @@ const JSON_START: &str = r#"{"version":1,"sha256":""#;
 const JSON_CONTENT: &str = r#"","content":"#;
 const JSON_END: &str = "}\n";
 
-/// The timing of the periodic work on the cluster's store. Only tests and the simulation change it.
+/// The timing of the work on stores. Only tests and the simulation change it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StoreTiming {
-    /// How often each node tries the store.
+    /// How often each node tries the cluster's store, and how often the leases of restored topics are renewed.
     pub probe_interval: Duration,
     /// How often the controller's leader looks for objects that no partition names.
     pub sweep_interval: Duration,
     /// For how long no partition must have named an object before it is deleted. It must be longer than an upload or
     /// the creation of a branch can take, and than `sweep_interval`, in which a copy of the cluster is noticed.
     pub garbage_age: Duration,
+    /// For how long the lease of a backup, a restore or a prune outlasts a server that has stopped.
+    pub request_lease: Duration,
+    /// For how long the lease of restored topics outlasts a cluster that has stopped, or cannot reach the store.
+    pub copy_lease: Duration,
+    /// For how long a prune keeps its lease after it has deleted files. A request that was sent twice can arrive late,
+    /// and must not delete a file that the next backup has uploaded again.
+    pub late_deletion: Duration,
 }
 
 impl Default for StoreTiming {
@@ -44,6 +51,9 @@ impl Default for StoreTiming {
             probe_interval: Duration::from_secs(30),
             sweep_interval: Duration::from_secs(3600),
             garbage_age: Duration::from_secs(24 * 3600),
+            request_lease: Duration::from_secs(120),
+            copy_lease: Duration::from_secs(7 * 24 * 3600),
+            late_deletion: Duration::from_secs(10),
         }
     }
 }
@@ -54,12 +64,15 @@ impl Default for StoreTiming {
 pub(crate) enum Identity {
     /// The [`ClusterStore::id`].
     Cluster(u64),
+    /// The key of the lease that a request has in a backup store.
+    Lease(String),
 }
 
 impl Identity {
     pub(crate) fn key(&self) -> String {
         match self {
             Self::Cluster(id) => format!("identity-{id:016x}"),
+            Self::Lease(key) => key.clone(),
         }
     }
 
@@ -67,6 +80,9 @@ impl Identity {
     fn missing_in(&self, url: &str) -> StoreError {
         let advice = match self {
             Self::Cluster(_) => "it is not the store that was set: mount that store on this server",
+            Self::Lease(_) => {
+                "a server sees another store there, or the lease has expired: check the mounts, and try again"
+            }
         };
         StoreError::new(
             StoreErrorKind::Unavailable,
@@ -87,6 +103,8 @@ pub(crate) struct IdentifiedUrl {
 pub(crate) enum StoreTask {
     /// Deletes unused files from the cluster's store.
     Sweep,
+    /// Renews the leases of restored topics.
+    CopyLeases,
 }
 
 /// The object stores as this node uses them. A clone is another handle.

@@ -387,6 +387,8 @@ async fn config(
         store_timing: StoreTiming {
             probe_interval: 10 * LOOK,
             garbage_age: Duration::ZERO,
+            request_lease: Duration::from_secs(5),
+            late_deletion: Duration::ZERO,
             ..StoreTiming::default()
         },
         group_retention: Duration::from_secs(3600),

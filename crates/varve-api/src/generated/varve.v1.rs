@@ -6596,6 +6596,9 @@ pub struct PruneBackupsRequest {
     /// Only report what would be deleted.
     #[prost(bool, tag = "3")]
     pub dry_run: bool,
+    /// Id of the cluster whose backups are deleted; absent for this cluster.
+    #[prost(string, optional, tag = "4")]
+    pub cluster: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// PruneBackupsResponse contains the progress or the result.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6622,6 +6625,9 @@ pub struct PrunedBackups {
     /// Their size, in bytes.
     #[prost(uint64, tag = "4")]
     pub size_bytes: u64,
+    /// Which backups remain although they are too old, and for which owner, in words.
+    #[prost(string, repeated, tag = "5")]
+    pub retained: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// GetBackupPolicyRequest selects a backup.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6809,8 +6815,8 @@ pub mod backup_service_client {
     /// which the cluster moves old records.
     ///
     /// The servers read and write stores, with their own credentials. The address of
-    /// a store is s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER/PREFIX, or
-    /// the absolute path of a directory that all servers share.
+    /// a store is s3://BUCKET/PREFIX, or the absolute path of a directory that all
+    /// servers share.
     ///
     /// A call that returns a stream can take hours, so set no deadline. The server
     /// sends the progress at least every two seconds, and the result in the last
@@ -6970,9 +6976,9 @@ pub mod backup_service_client {
             self.inner.server_streaming(req, path, codec).await
         }
         /// PruneBackups deletes old backups, and the files that no other backup needs;
-        /// this cannot be undone. It keeps the newest backup of each cluster, and files
-        /// that are younger than a day. Errors: CHANGE_REFUSED while a backup writes to
-        /// the store, or a restored topic reads from it.
+        /// this cannot be undone. It deletes the backups of only one cluster, and keeps
+        /// its newest one and those that restored topics of any cluster still need.
+        /// Errors: CHANGE_REFUSED while a backup, a restore or a prune uses the store.
         pub async fn prune_backups(
             &mut self,
             request: impl tonic::IntoRequest<super::PruneBackupsRequest>,
@@ -7181,9 +7187,9 @@ pub mod backup_service_server {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
         /// PruneBackups deletes old backups, and the files that no other backup needs;
-        /// this cannot be undone. It keeps the newest backup of each cluster, and files
-        /// that are younger than a day. Errors: CHANGE_REFUSED while a backup writes to
-        /// the store, or a restored topic reads from it.
+        /// this cannot be undone. It deletes the backups of only one cluster, and keeps
+        /// its newest one and those that restored topics of any cluster still need.
+        /// Errors: CHANGE_REFUSED while a backup, a restore or a prune uses the store.
         async fn prune_backups(
             &self,
             request: tonic::Request<super::PruneBackupsRequest>,
@@ -7257,8 +7263,8 @@ pub mod backup_service_server {
     /// which the cluster moves old records.
     ///
     /// The servers read and write stores, with their own credentials. The address of
-    /// a store is s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER/PREFIX, or
-    /// the absolute path of a directory that all servers share.
+    /// a store is s3://BUCKET/PREFIX, or the absolute path of a directory that all
+    /// servers share.
     ///
     /// A call that returns a stream can take hours, so set no deadline. The server
     /// sends the progress at least every two seconds, and the result in the last

@@ -15,10 +15,10 @@ use varve_groups::CommittedOffset;
 use varve_replica::{ArchivedLog, FILES_MAX, FileEntry, FileName, Mark};
 use varve_types::{ApiError, NodeId, Offset, PartitionId, Reason};
 
+use super::lease::Lease;
 use super::plan::{Plan, Upload, plan};
 use super::repository::{
-    DAMAGED, Description, FILES, LOGS, Repository, SavedGroup, SavedOffset, SavedPartition, SavedTopic,
-    Uploaded,
+    DAMAGED, Description, FILES, Repository, SavedGroup, SavedOffset, SavedPartition, SavedTopic, Uploaded,
 };
 use crate::access::RequestContext;
 use crate::archive_requests::{LeaderArchive, is_interrupted};
@@ -26,7 +26,6 @@ use crate::backup::{BackupCreated, BackupProgress};
 use crate::broker::Broker;
 use crate::error::quota;
 use crate::local_topics::{Topic, TopicPartition};
-use crate::remote::StoreAccess;
 
 /// Partitions of one leader that are backed up at the same time. The leader limits the uploads themselves.
 const PARTITIONS_AT_ONCE: usize = 4;
@@ -46,8 +45,8 @@ impl Broker {
     /// next one reuses its files. Waits for the transactions that are open when it reaches their partitions.
     ///
     /// # Errors
-    /// `PERMISSION_DENIED`; `STORE_REJECTED`; `STORE_UNAVAILABLE`; `TRANSACTION_BUSY` if a transaction never ends; if a
-    /// partition or a consumer group cannot be read.
+    /// `PERMISSION_DENIED`; `STORE_REJECTED`; `STORE_UNAVAILABLE`; `TRANSACTION_BUSY` if a transaction never ends;
+    /// `CHANGE_REFUSED` during a long prune; if a partition or a consumer group cannot be read.
     pub async fn create_backup(
         &self,
         ctx: &RequestContext,
@@ -55,8 +54,8 @@ impl Broker {
         progress: &watch::Sender<BackupProgress>,
     ) -> Result<BackupCreated, ApiError> {
         ctx.authorize_object(Action::Admin, Object::Cluster).await?;
-        let repository = Repository::open(self, store)?;
-        self.try_store(store, StoreAccess::Write).await?;
+        let lease = Lease::for_backup(self, store).await?;
+        let repository = lease.repository();
         let started = self.peers.append_time();
         let id = repository.next_id(started).await?;
 
@@ -72,21 +71,16 @@ impl Broker {
         // Before any mark, so that no group is beyond the end of a partition.
         let offsets = self.all_committed_offsets(ctx).await?;
 
-        let files = Mutex::new(StoredFiles::list(&repository).await?);
-        let run = Run { broker: self, repository: &repository, progress, files };
+        let files = Mutex::new(StoredFiles::list(repository).await?);
+        let run = Run { broker: self, repository, lease: &lease, progress, files };
         let partitions = run.back_up_partitions(&topics).await?;
         let StoredFiles { uploaded_files, uploaded_bytes, .. } = *run.files();
         // Leaves out the topics that were deleted meanwhile. The ids of partitions are never reused.
         topics.retain(|topic| topic.definition.partitions.iter().all(|id| partitions.contains_key(id)));
 
-        let listed = StoredFiles::list(&repository).await?;
-        let logs = repository.list_hashes(LOGS).await?;
+        let listed = StoredFiles::list(repository).await?;
         for target in topics.iter().flat_map(Topic::partitions) {
-            let (saved, log) = &partitions[&target.id()];
-            // Pruning can delete an old log that this run has reused.
-            if !saved.log.parse().is_ok_and(|name: FileName| logs.contains_key(&name)) {
-                repository.put_log(target.id(), log).await?;
-            }
+            let (_, log) = &partitions[&target.id()];
             if let Some(file) = log.files().iter().find(|file| !listed.has(file)) {
                 let message = format!("{} in {store} has disappeared or is damaged", file.object_key());
                 return Err(failed(&target, ApiError::new(Reason::StoreUnavailable, message)));
@@ -112,6 +106,7 @@ impl Broker {
         };
         let backup = description.summary();
         repository.put_description(description).await?;
+        lease.release().await;
         let last = LastBackup { store: store.to_string(), started_ms: started };
         self.topics.change_metadata(Command::RecordBackup(last)).await?;
         tracing::info!(%store, id = backup.id, uploaded_files, uploaded_bytes, "backup complete");
@@ -173,6 +168,7 @@ impl StoredFiles {
 struct Run<'a> {
     broker: &'a Broker,
     repository: &'a Repository,
+    lease: &'a Lease,
     progress: &'a watch::Sender<BackupProgress>,
     files: Mutex<StoredFiles>,
 }
@@ -292,9 +288,9 @@ impl PartitionRun<'_> {
             plan(&mark.log, goal, previous, |file| stored.has(file) && stored.checked.contains(&file.name))
         };
         self.expect_bytes(uploads.iter().map(|upload| estimate_bytes(upload, &mark)).sum());
-        // Names the reused files, so that they are not pruned.
+        // Names the reused files, so that a prune keeps them for the next run if this one fails.
         self.save_progress(&mark, &files).await?;
-        let store = self.run.repository.url();
+        let store = self.run.lease.store();
         for upload in uploads {
             match upload {
                 Upload::File { file, start } => {

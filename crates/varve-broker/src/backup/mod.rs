@@ -4,12 +4,15 @@
 //! layout of a store, which `docs/backup-format.md` describes. Start reading at `create`.
 
 mod create;
+mod lease;
 mod plan;
 mod prune;
 mod repository;
 mod restore;
 mod verify;
 
+pub(crate) use lease::maintain_copy_leases;
+pub use prune::PruneRequest;
 pub use restore::{RestoreRequest, Restored, RestoredTopic};
 
 use varve_types::Timestamp;
@@ -79,6 +82,8 @@ pub struct BackupsPruned {
     pub removed: Vec<String>,
     /// The number of backups that remain.
     pub kept: usize,
+    /// Which of them remain although they are too old, and for which owner, in words.
+    pub retained: Vec<String>,
     /// The number of files with records that were deleted.
     pub files: u64,
     /// The size of these files.

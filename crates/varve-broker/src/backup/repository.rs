@@ -187,7 +187,7 @@ pub(super) struct Listed {
 }
 
 /// A store with backups.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Repository {
     url: StoreUrl,
     store: Arc<dyn ObjectStore>,
@@ -198,6 +198,11 @@ impl Repository {
     pub(super) fn open(broker: &Broker, url: &StoreUrl) -> Result<Self, ApiError> {
         let store = broker.stores.open(url).map_err(store_error)?;
         Ok(Self { url: url.clone(), store, blocking: broker.env.blocking })
+    }
+
+    /// The same repository, through another handle of its store.
+    pub(super) fn with_store(&self, store: Arc<dyn ObjectStore>) -> Self {
+        Self { store, ..self.clone() }
     }
 
     pub(super) fn url(&self) -> &StoreUrl {
@@ -403,12 +408,12 @@ impl Repository {
         retry(|| self.store.delete(&key)).await.map_err(store_error)
     }
 
-    async fn put(&self, key: &str, bytes: Bytes) -> Result<(), ApiError> {
+    pub(super) async fn put(&self, key: &str, bytes: Bytes) -> Result<(), ApiError> {
         retry(|| self.store.put_verified(key, bytes.clone())).await.map_err(store_error)
     }
 
     /// Reads and decodes an object; `None` if it does not exist.
-    async fn read<T: Send + 'static>(
+    pub(super) async fn read<T: Send + 'static>(
         &self,
         key: &str,
         bytes_max: u64,

@@ -15,6 +15,7 @@ use varve_groups::NewOffset;
 use varve_replica::{FileName, Place};
 use varve_types::{ApiError, Offset, PartitionId, Reason, Timestamp, TopicName, meta};
 
+use super::lease::RestoreLease;
 use super::repository::{
     DAMAGED, Description, FILES, Listed, PROGRESS, Repository, SavedOffset, SavedPartition, SavedTopic,
     time_of_id,
@@ -154,6 +155,7 @@ impl Broker {
 impl Restore<'_> {
     async fn run(&self) -> Result<Restored, ApiError> {
         let broker = self.broker;
+        let lease = RestoreLease::take(broker, &self.request.store).await?;
         let Selection { topics, users, policy, clusters, mut warnings } = self.select().await?;
         warnings.extend(self.cluster_warning(clusters).await?);
         broker.topics.barrier().await?;
@@ -195,12 +197,16 @@ impl Restore<'_> {
             broker.try_store(&self.request.store, StoreAccess::Read { key }).await?;
         }
 
+        let backups = planned.iter().map(|(topic, _)| topic.backup.clone()).collect();
+        warnings.extend(lease.hold(broker, backups).await?);
+
         let partitions = planned.iter().map(|(_, new)| u64::from(new.partitions)).sum();
         self.progress.send_modify(|progress| progress.partitions_total = partitions);
         let steps: Vec<_> = planned.into_iter().map(|(topic, new)| self.restore_topic(topic, new)).collect();
         let cuts: Vec<Option<String>> =
             stream::iter(steps).buffer_unordered(TOPICS_AT_ONCE).try_collect().await?;
         warnings.extend(cuts.into_iter().flatten());
+        lease.release().await;
         let mut created_users = 0;
         for (name, user) in users {
             created_users += u64::from(broker.users.restore(&name, user).await?);

@@ -100,6 +100,8 @@ pub struct PrunedBackups {
     pub removed: Vec<String>,
     /// The number of remaining backups.
     pub kept: u64,
+    /// Which of them remain although they are too old, and for which owner, in words.
+    pub retained: Vec<String>,
     /// The number of deleted files.
     pub files: u64,
     /// Their size.
@@ -292,25 +294,43 @@ impl Admin<'_> {
         })
     }
 
-    /// Deletes the backups that are older than `keep`, except the newest of each cluster, and the files older than a day
-    /// that no other backup needs. This cannot be undone. With `dry_run`, only reports what it would delete. The call has
-    /// no time limit.
+    /// Deletes the backups of this cluster that are older than `keep`, and the files that no other backup needs. Keeps the
+    /// newest backup, and those that restored topics of any cluster still need. This cannot be undone. With `dry_run`, only
+    /// reports what it would delete. The call has no time limit.
     ///
     /// # Errors
-    /// `CHANGE_REFUSED` while a backup or a restore uses the store, `STORE_UNAVAILABLE`, `STORE_REJECTED`, `DATA_LOSS`, or
-    /// as for any call.
+    /// `CHANGE_REFUSED` while a backup, a restore or a prune uses the store, `STORE_UNAVAILABLE`, `STORE_REJECTED`,
+    /// `DATA_LOSS`, or as for any call.
     pub async fn prune_backups(
         self,
         store: &str,
         keep: Duration,
         dry_run: bool,
     ) -> Result<PrunedBackups, ClientError> {
-        let request =
-            v1::PruneBackupsRequest { store: store.to_owned(), keep: Some(duration_to_proto(keep)), dry_run };
+        self.prune_backups_of(None, store, keep, dry_run).await
+    }
+
+    /// As [`Admin::prune_backups`], for the backups of the cluster with this id; `None` for this cluster.
+    ///
+    /// # Errors
+    /// As [`Admin::prune_backups`].
+    pub async fn prune_backups_of(
+        self,
+        cluster: Option<&str>,
+        store: &str,
+        keep: Duration,
+        dry_run: bool,
+    ) -> Result<PrunedBackups, ClientError> {
+        let request = v1::PruneBackupsRequest {
+            store: store.to_owned(),
+            keep: Some(duration_to_proto(keep)),
+            dry_run,
+            cluster: cluster.map(str::to_owned),
+        };
         let parts = |message: v1::PruneBackupsResponse| (message.progress, message.result);
-        let v1::PrunedBackups { removed, kept, files, size_bytes } =
+        let v1::PrunedBackups { removed, kept, retained, files, size_bytes } =
             self.call_long("/varve.v1.BackupService/PruneBackups", true, request, parts).await?;
-        Ok(PrunedBackups { removed, kept, files, size_bytes })
+        Ok(PrunedBackups { removed, kept, retained, files, size_bytes })
     }
 
     /// Returns the text of the access control policy in a backup, by default in the newest one. `None` if the server

@@ -33,6 +33,8 @@ pub struct StoreFaults {
     pub down: bool,
     /// Calls wait until this is switched off, and fail after 60 s.
     pub hangs: bool,
+    /// Puts and deletions are denied.
+    pub read_only: bool,
     /// A call fails, before or after its effect.
     pub fail: f64,
     /// A put is acknowledged, but not stored.
@@ -214,6 +216,14 @@ impl MemoryStore {
         Ok(effect(faults))
     }
 
+    /// As [`MemoryStore::call`], for a put or a deletion.
+    async fn change(&self, key: &str, effect: impl FnOnce(StoreFaults)) -> Result<(), StoreError> {
+        if self.stores.faults().read_only {
+            return Err(self.error(StoreErrorKind::Denied, key, "access is denied"));
+        }
+        self.call(key, effect).await
+    }
+
     fn error(&self, kind: StoreErrorKind, key: &str, problem: &str) -> StoreError {
         StoreError::new(kind, format!("{}: {problem}", self.url.join(key)))
     }
@@ -222,7 +232,7 @@ impl MemoryStore {
 impl ObjectStore for MemoryStore {
     fn put<'a>(&'a self, key: &'a str, body: Bytes) -> BoxFuture<'a, Result<(), StoreError>> {
         let stores = &self.stores;
-        Box::pin(self.call(key, move |faults| {
+        Box::pin(self.change(key, move |faults| {
             stores.state().bytes_put += body.len() as u64;
             if stores.happens(faults.lose) {
                 return;
@@ -264,7 +274,7 @@ impl ObjectStore for MemoryStore {
     }
 
     fn delete<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Result<(), StoreError>> {
-        Box::pin(self.call(key, move |_| {
+        Box::pin(self.change(key, move |_| {
             self.stores.remove(&self.url, key);
             self.stores.maybe_repeat(full_name(&self.url, key), None);
         }))

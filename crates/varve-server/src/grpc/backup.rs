@@ -13,7 +13,7 @@ use varve_api::time::duration_from_proto;
 use varve_api::v1;
 use varve_api::v1::backup_service_server::BackupService;
 use varve_authz::Action;
-use varve_broker::backup::{BackupProgress, BackupSummary, RestoreRequest};
+use varve_broker::backup::{BackupProgress, BackupSummary, PruneRequest, RestoreRequest};
 use varve_broker::error::invalid;
 use varve_broker::{BranchRequest, Broker, RequestContext, Shutdown};
 use varve_env::store::StoreUrl;
@@ -96,11 +96,13 @@ impl BackupService for BackupApi {
         self.handle_long(request, message, |broker, ctx, request, _| async move {
             let keep = request.keep.as_ref().and_then(duration_from_proto);
             let keep = keep.ok_or_else(|| invalid("keep", "it is required, and must not be negative"))?;
-            let pruned =
-                broker.prune_backups(&ctx, &store_url(&request.store)?, keep, request.dry_run).await?;
+            let store = store_url(&request.store)?;
+            let request = PruneRequest { store, cluster: request.cluster, keep, dry_run: request.dry_run };
+            let pruned = broker.prune_backups(&ctx, request).await?;
             Ok(v1::PrunedBackups {
                 removed: pruned.removed,
                 kept: pruned.kept as u64,
+                retained: pruned.retained,
                 files: pruned.files,
                 size_bytes: pruned.bytes,
             })

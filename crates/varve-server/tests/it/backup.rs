@@ -28,7 +28,10 @@ struct Scenario {
 
 impl Scenario {
     async fn start(nodes: u32) -> Self {
-        let cluster = TestCluster::start(nodes as usize).await;
+        let cluster = TestCluster::start_with(nodes as usize, |config| {
+            config.store_timing.late_deletion = Duration::ZERO
+        })
+        .await;
         cluster.create(nodes).await;
         let client = client(&cluster).await;
         Self { cluster, client, url: STORE.parse().unwrap() }
@@ -135,7 +138,7 @@ async fn backup_that_reports_success_is_complete_although_the_store_loses_object
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn pruning_deletes_only_old_objects_that_no_backup_needs() {
+async fn pruning_deletes_only_objects_that_no_backup_needs() {
     let scenario = Scenario::start(1).await;
     let stores = &scenario.cluster.stores;
     let prune = async |keep, dry_run| scenario.client.admin().prune_backups(STORE, keep, dry_run).await;
@@ -155,11 +158,6 @@ async fn pruning_deletes_only_old_objects_that_no_backup_needs() {
     until(async || (prune(Duration::ZERO, true).await.is_ok_and(|pruned| pruned.kept == 1), ())).await;
     assert_eq!(scenario.keys(""), all);
 
-    retry(async || prune(Duration::ZERO, false).await).await;
-    assert_eq!(Vec::from_iter(scenario.keys("backups/")), [format!("backups/{newest}.json")]);
-    assert_eq!(scenario.keys("files/"), files, "they are young");
-
-    stores.age(TWO_DAYS);
     let unreadable = "backups/20200101T000000.000Z.json";
     store.put(unreadable, Bytes::from_static(b"{}")).await.unwrap();
     until_refused(Reason::DataLoss, async || prune(Duration::ZERO, false).await).await;
@@ -167,6 +165,7 @@ async fn pruning_deletes_only_old_objects_that_no_backup_needs() {
 
     stores.remove(&scenario.url, unreadable);
     retry(async || prune(Duration::ZERO, false).await).await;
+    assert_eq!(Vec::from_iter(scenario.keys("backups/")), [format!("backups/{newest}.json")]);
     assert_eq!(scenario.keys("files/"), &files - &unneeded);
     assert_eq!((scenario.keys("logs/").len(), scenario.keys("progress/").len()), (1, 1));
     assert_eq!(scenario.problems().await, [""; 0]);

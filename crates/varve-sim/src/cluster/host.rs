@@ -183,6 +183,10 @@ impl Host {
         config.stores = Arc::new(self.stores.memory.clone());
         // A node learns soon that the store works again.
         config.store_timing.probe_interval = Duration::from_secs(1);
+        // The lease of a prune on a node that has crashed delays the next backup by this time.
+        config.store_timing.request_lease = Duration::from_secs(10);
+        // The stores repeat a deletion within five seconds.
+        config.store_timing.late_deletion = Duration::from_secs(5);
         if self.stores.sweeps_early {
             config.store_timing.sweep_interval = Duration::from_secs(1);
             // The nodes add ten seconds for differences of their clocks. No upload takes that long.

@@ -127,9 +127,12 @@ struct VerifyArgs {
 struct PruneArgs {
     #[arg(help = STORE_HELP, value_parser = parse_store, value_hint = ValueHint::DirPath)]
     store: StoreUrl,
-    /// Keep the backups of this time, for example 30d. The newest backup of each cluster is always kept
+    /// Keep the backups of this time, for example 30d. The newest backup is always kept
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     keep: Duration,
+    /// Delete the backups of the cluster with this id [default: the cluster of the server]
+    #[arg(long, value_name = "ID")]
+    cluster: Option<String>,
     /// Only show what would be deleted
     #[arg(long)]
     dry_run: bool,
@@ -372,16 +375,19 @@ async fn verify(args: VerifyArgs, verbosity: Verbosity) -> Result<(), Failure> {
 async fn prune(args: PruneArgs) -> Result<(), Failure> {
     let store = &args.store;
     let connection = Connection::open(&args.connect).await?;
-    let pruned = connection.client.admin().prune_backups(store.as_str(), args.keep, args.dry_run).await;
+    let admin = connection.client.admin();
+    let pruned =
+        admin.prune_backups_of(args.cluster.as_deref(), store.as_str(), args.keep, args.dry_run).await;
     let pruned =
         pruned.map_err(|error| read_failure(&connection, format!("prune the backups in {store}"), &error))?;
     let json = json!({
         "removed": pruned.removed, "kept": pruned.kept, "files": pruned.files, "size_bytes": pruned.size_bytes,
-        "dry_run": args.dry_run,
+        "retained": pruned.retained, "dry_run": args.dry_run,
     });
     Output::new().print(args.output, &json, |out| {
         let deleted = if args.dry_run { "would delete" } else { "deleted" };
         pruned.removed.iter().try_for_each(|id| out.line(&format!("{deleted} backup {id}")))?;
+        pruned.retained.iter().try_for_each(|line| out.line(line))?;
         out.line(&format!(
             "{deleted} {} and {} ({}), keeping {}",
             plural(pruned.removed.len(), "backup"),

@@ -20,7 +20,7 @@ const BRANCH: &str = "branch";
 const BACKUPS_MAX: usize = 3;
 /// One of this many operators prunes after the second backup, and again after the faults.
 const PRUNES_ONE_IN: u64 = 2;
-/// Longer than the time for which a prune keeps unused objects.
+/// Longer than the lease of a request, which a crash can have left.
 const OLD: Duration = Duration::from_secs(2 * 24 * 3600);
 /// Maximum pause after a failed request, in milliseconds.
 const RETRY_MS_MAX: u64 = 500;
