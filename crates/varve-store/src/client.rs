@@ -1,9 +1,7 @@
-//! Builds the client of a store, with the credentials that the tools of its provider would use.
+//! Builds the client of a store, with the credentials that Amazon's tools would use.
 
 use crate::explain;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
-use object_store::azure::MicrosoftAzureBuilder;
-use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::local::LocalFileSystem;
 use object_store::{BackoffConfig, ClientConfigKey, ClientOptions, RetryConfig};
 use std::collections::BTreeMap;
@@ -62,20 +60,8 @@ pub(crate) fn build(url: &StoreUrl, variables: &Variables) -> Result<Client, Sto
     let client = match url.kind() {
         StoreKind::Directory => Ok(shared(LocalFileSystem::new().with_fsync(true))),
         StoreKind::S3 => s3(url, variables.read(), options)?.with_retry(RETRY).build().map(shared),
-        StoreKind::Google => GoogleCloudStorageBuilder::from_env()
-            .with_bucket_name(url.bucket())
-            .with_client_options(options)
-            .with_retry(RETRY)
-            .build()
-            .map(shared),
-        StoreKind::Azure => MicrosoftAzureBuilder::from_env()
-            .with_container_name(url.bucket())
-            .with_client_options(options)
-            .with_retry(RETRY)
-            .build()
-            .map(shared),
     };
-    client.map_err(|error| explain::invalid_settings(url.kind(), &error))
+    client.map_err(|error| explain::invalid_settings(&error))
 }
 
 fn shared(client: impl object_store::ObjectStore) -> Client {

@@ -14,28 +14,29 @@ use varve_env::store::{StoreError, StoreErrorKind, StoreKind};
 /// The greatest length of text from a library or a store in a message, in characters.
 const QUOTE_CHARS_MAX: usize = 200;
 
-/// Parts of the URLs at which the metadata services of AWS, Google and Azure give out credentials. They are the last
-/// source that is tried.
-const METADATA_PATHS: [&str; 4] =
-    ["/latest/api/token", "/latest/meta-data/", "/computeMetadata/", "/metadata/identity/"];
+/// Parts of the URLs at which Amazon's metadata service gives out credentials. It is the last source that is tried.
+const METADATA_PATHS: [&str; 2] = ["/latest/api/token", "/latest/meta-data/"];
+
+/// The variables with the credentials.
+const VARIABLES: &str = "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY";
 
 /// Explains why a request has failed. The caller adds the action and the object.
 pub(crate) fn failed_request(kind: StoreKind, action: Action, error: &Error) -> StoreError {
     let (class, problem) = match kind {
         StoreKind::Directory => of_directory(action, error),
-        _ => of_bucket(kind, action, error),
+        StoreKind::S3 => of_bucket(action, error),
     };
     StoreError::new(class, problem)
 }
 
 /// Explains why a client cannot be built.
-pub(crate) fn invalid_settings(kind: StoreKind, error: &Error) -> StoreError {
+pub(crate) fn invalid_settings(error: &Error) -> StoreError {
     let cause = root_cause(error);
     let problem = if cause.contains("No CA certificates") {
         "the server has no CA certificates; install the package ca-certificates, or set SSL_CERT_FILE"
             .to_owned()
     } else {
-        format!("the server's settings for this store are invalid ({cause}); check {}", variables_of(kind))
+        format!("the server's settings for this store are invalid ({cause}); check {VARIABLES}")
     };
     StoreError::new(Invalid, problem)
 }
@@ -65,15 +66,14 @@ fn of_directory(action: Action, error: &Error) -> (StoreErrorKind, String) {
     (class, format!("{}; {advice}", root_cause(error)))
 }
 
-fn of_bucket(kind: StoreKind, action: Action, error: &Error) -> (StoreErrorKind, String) {
+fn of_bucket(action: Action, error: &Error) -> (StoreErrorKind, String) {
     let text = error.to_string();
-    let variables = variables_of(kind);
     let request = text.split(" - ").next().unwrap_or_default();
     if METADATA_PATHS.iter().any(|path| request.contains(path)) {
         return (
             Denied,
             format!(
-                "no credentials were found; give the server {variables}, or a role of its machine or pod"
+                "no credentials were found; give the server {VARIABLES}, or a role of its machine or pod"
             ),
         );
     }
@@ -87,7 +87,7 @@ fn of_bucket(kind: StoreKind, action: Action, error: &Error) -> (StoreErrorKind,
     let word = |text: &&str| text.len() <= 64 && text.chars().all(|c| c.is_ascii_alphanumeric() || c == '-');
     let code = between(&text, "<Code>", "<").filter(word).unwrap_or_default();
     let (class, problem) = match (status, code) {
-        (_, "NoSuchBucket" | "ContainerNotFound") => {
+        (_, "NoSuchBucket") => {
             (Invalid, "the bucket does not exist; create it, or correct the address".to_owned())
         }
         (404, _)
@@ -102,16 +102,8 @@ fn of_bucket(kind: StoreKind, action: Action, error: &Error) -> (StoreErrorKind,
         (_, "RequestTimeTooSkewed") => {
             (Denied, "the clocks of the server and the store differ; set them".to_owned())
         }
-        (
-            _,
-            "InvalidAccessKeyId"
-            | "SignatureDoesNotMatch"
-            | "InvalidToken"
-            | "ExpiredToken"
-            | "AuthenticationFailed",
-        )
-        | (401, _) => {
-            (Denied, format!("the store does not accept the server's credentials; check {variables}"))
+        (_, "InvalidAccessKeyId" | "SignatureDoesNotMatch" | "InvalidToken" | "ExpiredToken") | (401, _) => {
+            (Denied, format!("the store does not accept the server's credentials; check {VARIABLES}"))
         }
         (507, _) | (_, "QuotaExceeded") => (Unavailable, "the store is full; free some space".to_owned()),
         (403, _) => (
@@ -143,15 +135,6 @@ fn without_answer(error: &Error) -> (StoreErrorKind, String) {
         )
     } else {
         (Unavailable, format!("the request has failed ({cause}); check the store and the network"))
-    }
-}
-
-fn variables_of(kind: StoreKind) -> &'static str {
-    match kind {
-        StoreKind::S3 => "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
-        StoreKind::Google => "GOOGLE_APPLICATION_CREDENTIALS",
-        StoreKind::Azure => "AZURE_STORAGE_ACCOUNT_NAME and AZURE_STORAGE_ACCOUNT_KEY",
-        StoreKind::Directory => "the path",
     }
 }
 

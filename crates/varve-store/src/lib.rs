@@ -1,4 +1,4 @@
-//! Object stores: Amazon S3 and servers with its protocol, Google Cloud Storage, Azure Blob Storage, and directories.
+//! Object stores: Amazon S3 and servers with its protocol, and directories.
 //!
 //! [`CloudStores`] implements the interface [`varve_env::store`] with the crate `object_store`, and adds three things:
 //!

@@ -377,7 +377,7 @@ spec:
                 limits: { memory: 128Mi }
               args:
                 - backup
-                - gs://backups
+                - s3://backups
               env:
                 - name: VARVE_SERVER
                   value: varve://log-varve.logs.svc.cluster.local:8400

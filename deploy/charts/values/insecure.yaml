@@ -14,6 +14,6 @@ podDisruptionBudget:
 rack:
   fromPodLabel: ""
 backup:
-  store: gs://backups
+  store: s3://backups
   keep: ""
   suspend: true

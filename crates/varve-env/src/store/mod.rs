@@ -1,8 +1,8 @@
 //! Object stores, for backups and remote storage.
 //!
 //! A [`StoreUrl`] is the address of a store, [`Stores`] opens it, and [`ObjectStore`] has its four operations. The crate
-//! `varve-store` implements them for S3, Google Cloud Storage, Azure Blob Storage and directories. The feature `testing`
-//! adds `MemoryStores`, which loses, delays, repeats and corrupts.
+//! `varve-store` implements them for S3 and for directories. The feature `testing` adds `MemoryStores`, which
+//! loses, delays, repeats and corrupts.
 
 #[cfg(feature = "testing")]
 mod memory;

@@ -13,10 +13,6 @@ const URL_BYTES_MAX: usize = 1024;
 pub enum StoreKind {
     /// Amazon S3, or a server with its protocol: `s3://`.
     S3,
-    /// Google Cloud Storage: `gs://`.
-    Google,
-    /// Azure Blob Storage: `az://`.
-    Azure,
     /// A directory: `file://`, or an absolute path.
     Directory,
 }
@@ -25,8 +21,6 @@ pub enum StoreKind {
 ///
 /// - `s3://bucket/prefix`, with the optional parameters `endpoint` and `region`:
 ///   `s3://bucket/prefix?endpoint=http://host:8333&region=garage`
-/// - `gs://bucket/prefix`
-/// - `az://container/prefix`
 /// - `file:///directory`, or `/directory`
 ///
 /// Nothing is percent-decoded. User information and other parameters are refused, so an address has no secrets and may be
@@ -55,7 +49,7 @@ impl StoreUrl {
         kind_of(self.0.split(':').next().unwrap_or_default()).unwrap_or(StoreKind::Directory)
     }
 
-    /// The bucket or container. Empty for a directory.
+    /// The bucket. Empty for a directory.
     #[must_use]
     pub fn bucket(&self) -> &str {
         self.bucket_and_path().0
@@ -117,8 +111,7 @@ impl fmt::Debug for StoreUrl {
 }
 
 fn normalize(text: &str) -> Result<String, &'static str> {
-    const FORMS: &str =
-        "use s3://bucket/prefix, gs://bucket/prefix, az://container/prefix, or an absolute path";
+    const FORMS: &str = "use s3://bucket/prefix or an absolute path";
     if text.contains(|c: char| c.is_control() || c == '#') {
         return Err("it contains `#` or a control character");
     }
@@ -186,8 +179,6 @@ fn normalize_query(query: &str) -> Result<String, &'static str> {
 fn kind_of(scheme: &str) -> Option<StoreKind> {
     match scheme {
         "s3" => Some(StoreKind::S3),
-        "gs" => Some(StoreKind::Google),
-        "az" => Some(StoreKind::Azure),
         "file" => Some(StoreKind::Directory),
         _ => None,
     }
@@ -238,7 +229,7 @@ mod tests {
     fn addresses_are_normalized() {
         for (text, normal) in [
             ("s3://bucket/", "s3://bucket"),
-            ("gs://bucket//a/b/", "gs://bucket/a/b"),
+            ("s3://bucket//a/b/", "s3://bucket/a/b"),
             ("/mnt/my backups/", "file:///mnt/my backups"),
             ("s3://b/p?region=x&endpoint=http://[::1]:8333/", "s3://b/p?endpoint=http://[::1]:8333&region=x"),
             ("s3://b?region=x", "s3://b?region=x"),
@@ -275,7 +266,8 @@ mod tests {
             "s3://bucket?endpoint=http://10.0.0.256",
             "s3://bucket?region=xn--a",
             "s3://bucket?region=a&region=b",
-            "az://container?region=a",
+            "gs://bucket",
+            "/mnt?region=a",
             "/mnt/../etc",
             "/mnt/a\nb",
             &"/a".repeat(600),

@@ -23,8 +23,7 @@ use crate::output::{Format, Output, Table, any_format, table_or_json};
 use crate::text::{count, human_bytes, human_duration, number_in, parse_duration, plural, similar_name};
 use crate::time::{format_time, now_ms};
 
-const STORE_HELP: &str =
-    "s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER/PREFIX, or a directory such as /mnt/backups";
+const STORE_HELP: &str = "s3://BUCKET/PREFIX, or a directory such as /mnt/backups";
 const STORE_NOTES: &str = "\
 The servers read and write the store, not this command. Each server needs access to it, and credentials in its environment, such \
 as AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. A directory must be shared by all servers, at the same path. For stores other than \
