@@ -8,7 +8,6 @@ use bytes::Bytes;
 
 use crate::decompress::decompress;
 use crate::header::{ATTRIBUTES_AT, HEADER_BYTES, LENGTH_END, MAGIC, NO_PRODUCER, RawHeader, attributes};
-use crate::record_ref::RecordBase;
 use crate::{
     BATCH_BYTES_MAX, BatchError, Compression, Limits, Offset, ProducerEpoch, ProducerId, RECORDS_MAX,
     RecordIter, RecordRef, Records, Sequence, Timestamp,
@@ -165,7 +164,7 @@ impl Batch {
             Cow::Borrowed(records) => self.bytes.slice_ref(records),
             Cow::Owned(records) => records.into(),
         };
-        Ok(Records::new(encoded, self.record_base(), self.record_count()))
+        Ok(Records::new(encoded, self.header().record_base(), self.record_count()))
     }
 
     /// Counts the records within `offsets`, up to `records_max`. Also returns the offset at which a read continues after
@@ -291,16 +290,6 @@ impl Batch {
         decompress(self.compression(), payload, limits.decompressed_bytes_allowed(payload.len()))
     }
 
-    fn record_base(&self) -> RecordBase {
-        let header = self.header();
-        RecordBase {
-            offset: self.base_offset(),
-            timestamp: header.base_timestamp,
-            missing_offsets: (header.last_offset_delta - (header.records_count - 1)) as u32,
-            ignores_offset_deltas: false,
-        }
-    }
-
     fn check_supported(&self) -> Result<(), BatchError> {
         let attributes = self.header().attributes;
         let feature = match attributes & !attributes::COMPRESSION_MASK {
@@ -330,7 +319,7 @@ impl Batch {
     /// Returns the greatest timestamp.
     fn check_records(&self, encoded: &[u8], limits: &Limits) -> Result<Timestamp, BatchError> {
         let mut max_timestamp = Timestamp::new(i64::MIN);
-        for record in RecordIter::new(encoded, self.record_base(), self.record_count()) {
+        for record in RecordIter::new(encoded, self.header().record_base(), self.record_count()) {
             let record = record?;
             check_record(&record, limits)?;
             max_timestamp = max_timestamp.max(record.timestamp);

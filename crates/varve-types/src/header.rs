@@ -2,7 +2,8 @@
 
 use bytes::{Buf, BufMut};
 
-use crate::{ProducerEpoch, ProducerId, Sequence};
+use crate::record_ref::RecordBase;
+use crate::{Offset, ProducerEpoch, ProducerId, Sequence};
 
 /// The size of a batch header in bytes. The records follow it.
 pub const HEADER_BYTES: usize = 61;
@@ -82,6 +83,16 @@ impl RawHeader {
         out.put_i32(self.base_sequence);
         out.put_i32(self.records_count);
         bytes
+    }
+
+    /// What the records need of a valid header.
+    pub(crate) fn record_base(&self) -> RecordBase {
+        RecordBase {
+            offset: Offset::new(self.base_offset as u64),
+            timestamp: self.base_timestamp,
+            missing_offsets: (self.last_offset_delta - (self.records_count - 1)) as u32,
+            ignores_offset_deltas: false,
+        }
     }
 
     pub(crate) fn producer(&self) -> Option<(ProducerId, ProducerEpoch, Sequence)> {

@@ -130,3 +130,37 @@ fn records_of_a_stronger_compressor_still_fit_into_a_batch() {
     let batch = Batch::decode(raw.encode().into()).unwrap();
     assert!(without_first(&batch, &limits).size_bytes() < 2 * value.len());
 }
+
+#[test]
+fn records_that_no_longer_fit_into_one_batch_are_split() {
+    let mut builder = BatchBuilder::new(Compression::Zstd);
+    builder.producer(ProducerId::new(7), ProducerEpoch::new(1), Sequence::new(i32::MAX - 100));
+    for (number, value) in (0..).zip(noise(30_000).chunks(100)) {
+        let headers = [HeaderRef { name: "name", value: Some(&[0; 30]) }];
+        builder.push(Timestamp::new(number * 7 % 200), Some(b"key"), Some(value), &headers).unwrap();
+    }
+    let batch = builder.build().unwrap().with_base_offset(Offset::new(1000));
+    assert_eq!(batch.compression(), Compression::Zstd);
+    // As if the producer had compressed the records to this size.
+    let limits = Limits { batch_bytes_max: 10_000, ..Limits::default() };
+    let is_kept = |offset: Offset| offset.get() % 13 != 12;
+    assert!(batch.retain(&limits, |record| is_kept(record.offset)).is_err());
+
+    let mut next = batch.base_offset();
+    let mut found = Vec::new();
+    for part in batch.retain_or_split(&limits, |record| is_kept(record.offset)).unwrap() {
+        let part = Batch::decode(part.into_bytes()).unwrap();
+        assert!(part.size_bytes() <= limits.batch_bytes_max);
+        assert_eq!(part.base_offset(), next);
+        let (id, epoch, sequence) = batch.producer().unwrap();
+        assert_eq!(part.producer(), Some((id, epoch, sequence.wrapping_add(next.get() as u32 - 1000))));
+        let records = records(&part, &limits);
+        assert_eq!(Some(part.max_timestamp()), records.iter().map(|record| record.timestamp).max());
+        found.extend(records);
+        next = part.last_offset().next();
+    }
+    assert_eq!(next, batch.last_offset().next());
+    let mut expected = records(&batch, &limits);
+    expected.retain(|record| is_kept(record.offset));
+    assert!(found == expected);
+}
