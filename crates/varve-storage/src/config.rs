@@ -10,7 +10,7 @@ pub const BODY_BYTES_MAX: usize = 16 * 1024 * 1024;
 pub const WRITERS_MAX: usize = 64;
 
 /// The append times in a segment differ by at most this fraction of [`Retention::age_ms`] (1/n).
-const SEGMENT_AGE_PARTS: i64 = 4;
+pub const SEGMENT_AGE_PARTS: i64 = 4;
 /// Shortest age in milliseconds at which a segment is completed, because each new one costs several syncs.
 const SEGMENT_AGE_MIN_MS: i64 = 60_000;
 

@@ -2,6 +2,9 @@
 //!
 //! Overwriting allocated blocks halves the cost of a sync, because only data has to reach the disk. Old frames in such
 //! a file are never accepted: the checksums of the new segment have another salt.
+//!
+//! The files still contain deleted records. So a file stays in the pool only for [`OLD_DATA_TICKS`], and not across a
+//! restart. A log that reuses it cuts off what it has not overwritten after the same time.
 
 use crate::FileError;
 use crate::atomic_file::{remove_file, sync_parent};
@@ -12,6 +15,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use varve_env::disk::Disk;
 
 const SUFFIX: &str = ".free";
+
+/// Two minutes, in calls of [`Storage::tick`](crate::Storage::tick). `docs/compaction.md` promises that the content of
+/// a deleted segment is gone after five.
+pub(crate) const OLD_DATA_TICKS: u64 = 480;
 
 /// The pooled files, shared by all partitions of a data directory.
 #[derive(Debug)]
@@ -24,31 +31,32 @@ pub(crate) struct Pool {
 
 #[derive(Debug, Default)]
 struct State {
-    /// The length of each file, by number.
-    files: BTreeMap<u64, u64>,
+    /// By number, which is the order of their age.
+    files: BTreeMap<u64, PooledFile>,
     bytes: u64,
     next_number: u64,
+    ticks: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct PooledFile {
+    len_bytes: u64,
+    /// The tick at which the file is removed.
+    expires_at: u64,
 }
 
 impl Pool {
-    /// Opens the pool in an existing directory.
+    /// Opens the pool in an existing directory, and removes the files of the last process.
     pub(crate) fn open(disk: Arc<dyn Disk>, dir: PathBuf, bytes_max: u64) -> io::Result<Self> {
-        let mut state = State::default();
-        for entry in disk.list(&dir)? {
+        let pool = Self { disk, dir, bytes_max, state: Mutex::default() };
+        for entry in pool.disk.list(&pool.dir)? {
             match entry.name.strip_suffix(SUFFIX).and_then(|n| n.parse().ok()) {
                 Some(number) if !entry.is_dir => {
-                    state.files.insert(number, entry.len_bytes);
-                    state.bytes += entry.len_bytes;
-                    state.next_number = state.next_number.max(number + 1);
+                    pool.remove(number);
                 }
                 _ => tracing::warn!(name = entry.name, "ignoring an unknown file in the pool"),
             }
         }
-        // The last process may have been killed before it synced the move of a file into the pool. The file must not be
-        // reused while a power cut can restore its old name.
-        disk.sync_dir(&dir)?;
-        let pool = Self { disk, dir, bytes_max, state: Mutex::new(state) };
-        pool.shrink(bytes_max);
         Ok(pool)
     }
 
@@ -64,7 +72,8 @@ impl Pool {
         }
         sync_parent(&*self.disk, path)?;
         let mut state = self.lock();
-        state.files.insert(number, len_bytes);
+        let expires_at = state.ticks + OLD_DATA_TICKS;
+        state.files.insert(number, PooledFile { len_bytes, expires_at });
         state.bytes += len_bytes;
         Ok(())
     }
@@ -74,8 +83,9 @@ impl Pool {
     pub(crate) fn take(&self, to: &Path, len_bytes_max: u64) -> Option<u64> {
         let (number, len_bytes) = {
             let mut state = self.lock();
-            let fits = state.files.iter().filter(|(_, len)| **len <= len_bytes_max);
-            let (number, len_bytes) = fits.max_by_key(|(_, len)| **len).map(|(n, len)| (*n, *len))?;
+            let lengths = state.files.iter().map(|(number, file)| (*number, file.len_bytes));
+            let fits = lengths.filter(|(_, len)| *len <= len_bytes_max);
+            let (number, len_bytes) = fits.max_by_key(|(_, len)| *len)?;
             state.files.remove(&number);
             state.bytes -= len_bytes;
             (number, len_bytes)
@@ -84,31 +94,51 @@ impl Pool {
             Ok(()) => Some(len_bytes),
             Err(error) => {
                 tracing::warn!(%error, number, "cannot take a file out of the pool");
-                // It may be in another file system than the partitions. Nothing would reuse it before the next start.
-                drop(self.disk.remove_file(&self.path(number)));
+                // It may be in another file system than the partitions. Nothing would reuse it.
+                self.remove(number);
                 None
             }
         }
     }
 
-    /// Removes files until at most `bytes_max` remain. Returns whether any file was removed.
-    pub(crate) fn shrink(&self, bytes_max: u64) -> bool {
+    /// Advances the age of the files. Does not block.
+    pub(crate) fn tick(&self) {
+        self.lock().ticks += 1;
+    }
+
+    /// Removes the files that were not reused within [`OLD_DATA_TICKS`].
+    pub(crate) fn remove_expired(&self) {
+        let now = self.lock().ticks;
+        self.remove_oldest_while(|file| file.expires_at <= now);
+    }
+
+    /// Removes all files. Returns whether any file was removed.
+    pub(crate) fn clear(&self) -> bool {
+        self.remove_oldest_while(|_| true)
+    }
+
+    fn remove_oldest_while(&self, is_due: impl Fn(&PooledFile) -> bool) -> bool {
         let mut any = false;
         loop {
             let number = {
                 let mut state = self.lock();
-                if state.bytes <= bytes_max {
+                let Some(oldest) = state.files.first_entry().filter(|oldest| is_due(oldest.get())) else {
                     return any;
-                }
-                let Some((number, len_bytes)) = state.files.pop_last() else { return any };
-                state.bytes -= len_bytes;
+                };
+                let (number, file) = oldest.remove_entry();
+                state.bytes -= file.len_bytes;
                 number
             };
-            match self.disk.remove_file(&self.path(number)) {
-                Ok(()) => any = true,
-                Err(error) => tracing::warn!(%error, number, "cannot remove a file of the pool"),
-            }
+            any |= self.remove(number);
         }
+    }
+
+    /// Returns whether the file was removed. If not, or if a power cut restores it, the next start removes it.
+    fn remove(&self, number: u64) -> bool {
+        let removed = self.disk.remove_file(&self.path(number));
+        removed
+            .inspect_err(|error| tracing::warn!(%error, number, "cannot remove a file of the pool"))
+            .is_ok()
     }
 
     /// Reserves the number of a new file. Returns `None` if the pool has no space for it.
@@ -154,13 +184,11 @@ mod tests {
             held.put(&file(&disk, name, len), len).unwrap();
         }
         assert_eq!(disk.files().len(), 2);
-        // A restart finds the same files.
-        let held = pool(&disk);
         let to = Path::new("d/new");
         assert_eq!(held.take(to, 45), Some(40));
         assert_eq!(disk.contents(to).unwrap().len(), 40);
         assert_eq!(held.take(to, 45), None);
-        assert!(held.shrink(0));
+        assert!(held.clear());
         assert_eq!(disk.files(), [to]);
     }
 
@@ -185,16 +213,16 @@ mod tests {
     }
 
     #[test]
-    fn a_reused_file_never_returns_under_its_old_name() {
+    fn a_file_whose_move_is_not_durable_is_never_reused() {
         let disk = FaultyDisk::new(1);
         let held = pool(&disk);
         let path = file(&disk, "a", 40);
         disk.sync_dir(Path::new("d")).unwrap();
         disk.fail_nth(OpKind::SyncDir, 0, io::ErrorKind::Other);
         assert!(held.put(&path, 40).is_err());
+        assert_eq!(held.take(Path::new("d/new"), 50), None);
         let disk = disk.crash(CrashMode::ProcessOnly);
-        assert_eq!(pool(&disk).take(Path::new("d/new"), 50), Some(40));
-        let disk = disk.crash(CrashMode::SyncedOnly);
-        assert!(!disk.files().contains(&path), "{:?}", disk.files());
+        assert_eq!(pool(&disk).take(Path::new("d/new"), 50), None);
+        assert!(disk.files().is_empty());
     }
 }

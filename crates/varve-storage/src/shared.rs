@@ -147,11 +147,12 @@ impl Shared {
         hook(failed);
     }
 
-    /// Measures the free disk space, and removes the pooled files before their space is needed.
+    /// Measures the free disk space, and removes pooled files when they expire, or before their space is needed.
     pub(crate) fn check_free_space(&self) {
         let measure = || self.disk.space(&self.dir).ok();
+        self.pool.remove_expired();
         self.space.update(measure);
-        if !self.has_space_for_pool() && self.pool.shrink(0) {
+        if !self.has_space_for_pool() && self.pool.clear() {
             self.space.update(measure);
         }
         self.space.log_change();

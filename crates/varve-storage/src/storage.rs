@@ -95,7 +95,6 @@ impl Storage {
             &env.telemetry,
         );
         let shared = Arc::new(shared);
-        // First, because the votes may need the space of pooled files.
         shared.check_free_space();
         let votes = open_votes(env, dir, &shared, is_new)?;
         let node = read_node(env, dir)?;
@@ -384,9 +383,10 @@ impl Storage {
         &self.0.votes
     }
 
-    /// Periodic maintenance, to be called about every 250 ms: closes the files of idle logs, shrinks caches, and checks
-    /// the free space. Does not block: the writers do the disk operations.
+    /// Periodic maintenance, to be called about every 250 ms: closes the files of idle logs, shrinks caches, erases the
+    /// content of deleted segments, and checks the free space. Does not block: the writers do the disk operations.
     pub fn tick(&self) {
+        self.0.shared.pool.tick();
         if let Some(waker) = self.0.queues.first().and_then(|queue| queue.request_space_check()) {
             waker.wake();
         }

@@ -301,6 +301,7 @@ pub(crate) fn reject_op(op_number: u64, op: Op, reason: &StopReason, completed: 
         | Op::DeleteSegments { .. }
         | Op::SaveIndex { .. }
         | Op::Idle
+        | Op::EraseOldData
         | Op::Close
         | Op::CloseWithoutCheckpoint => {}
     }

@@ -198,10 +198,12 @@ impl LogState {
         if !matches!(entry.kind, EntryKind::Batch | EntryKind::Command) || self.last_is_empty() {
             return false;
         }
-        // As after an import. Its offsets would distort estimates from the sizes and base offsets of segments.
-        let is_archived = self.last_is_trimmed() && self.end_state.manifest.version() > 0;
+        // New records must not keep trimmed or archived ones on the disk. The entries alone decide this, so all replicas
+        // complete the segment at the same offset.
+        let needed_from = self.end_state.log_start_offset.max(self.end_state.manifest.end());
+        let has_obsolete = self.segments.last().segment.base_offset().is_some_and(|base| base < needed_from);
         let end = self.segments.last().end + frame_len(entry.body.len());
-        is_archived || end > self.last_segment_bytes_max(segment_bytes) || self.is_last_too_old(entry)
+        has_obsolete || end > self.last_segment_bytes_max(segment_bytes) || self.is_last_too_old(entry)
     }
 
     /// Whether retention would keep the first record of the last segment for too long if this entry followed.

@@ -141,6 +141,15 @@ impl LogInner {
         if state.stopped.is_some() {
             return;
         }
+        if let Some(ticks @ 1..) = state.old_data_ticks {
+            state.old_data_ticks = Some(ticks - 1);
+            if ticks == 1 {
+                // A later tick closes the file again.
+                state.idle = false;
+                drop(state);
+                return self.enqueue([Op::EraseOldData]);
+            }
+        }
         let is_busy = std::mem::take(&mut state.has_appended) || state.queued_entries > 0 || state.truncating;
         if is_busy || state.idle {
             return;
@@ -251,6 +260,12 @@ impl PartitionLog {
     pub fn set_committed(&self, index: Index) {
         let mut state = self.0.lock();
         state.committed = state.committed.max(Some(index));
+    }
+
+    /// The size at which new segments begin, in bytes.
+    #[must_use]
+    pub fn segment_bytes(&self) -> u64 {
+        self.0.segment_bytes()
     }
 
     /// Sets the size at which new segments begin, from the next append on. Limited to the range from

@@ -278,6 +278,7 @@ impl Recovery<'_> {
             let last = Arc::clone(&log.segments.last().segment);
             LogWriter::new(last, self.recovered.position, self.recovered.len_bytes)
         };
+        log.old_data_ticks = writer.old_data_ticks();
         for segment in self.chain.superseded.drain(..) {
             delete_segment(self.shared, &segment)?;
         }
@@ -303,6 +304,7 @@ impl Recovery<'_> {
             damage: None,
             has_appended: false,
             idle: self.recovered.clean,
+            old_data_ticks: None,
             segments,
             end_state,
         }
@@ -314,6 +316,7 @@ impl Recovery<'_> {
         let next_index = log.next_index();
         let sparse_index = std::mem::take(&mut log.sparse_index);
         let last = log.segments.last_mut();
+        let torn_path = last.segment.path.clone();
         let (previous, reset) = if next_index > last.segment.first_index {
             let sequence = last.segment.sequence;
             let end = last.end;
@@ -337,6 +340,10 @@ impl Recovery<'_> {
         let segment_bytes = self.config.segment_bytes;
         let created = create_segment(self.shared, &segment.path, &header, &log.end_state, segment_bytes);
         let (_, len_bytes) = created?;
+        // If the torn segment has reused a file, records of a deleted segment follow its entries.
+        let torn = self.shared.disk.open(&torn_path, OpenMode::Write);
+        let shortened = torn.and_then(|torn| torn.set_len(self.recovered.position));
+        shortened.map_err(|e| FileError::new("shorten", &torn_path, e))?;
         log.segments.push(new_slot(&segment, &header));
         Ok(LogWriter::new(segment, header.first_position, len_bytes))
     }

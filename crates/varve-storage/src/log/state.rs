@@ -27,6 +27,8 @@ pub(crate) enum Op {
     SaveIndex { segment: Arc<Segment>, index: Arc<SparseIndex> },
     /// Writes a marker that all entries are durable, and closes the file.
     Idle,
+    /// Cuts off what the file of the last segment still contains from its earlier use.
+    EraseOldData,
     /// Saves the checkpoint of a clean shutdown, closes the file, and rejects all later operations.
     Close,
     /// Like `Close`, but without the checkpoint, because the log's directory is about to be moved or removed.
@@ -75,6 +77,8 @@ pub(crate) struct LogState {
     pub(crate) has_appended: bool,
     /// Whether [`Op::Idle`] was queued after the last append, and after the last segment was created.
     pub(crate) idle: bool,
+    /// The ticks until [`Op::EraseOldData`] is queued. `None` if the file that is being written has no such data.
+    pub(crate) old_data_ticks: Option<u64>,
 }
 
 impl LogState {

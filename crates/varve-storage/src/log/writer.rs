@@ -9,6 +9,7 @@ use super::truncate::Cut;
 use crate::atomic_file::{AtomicFileKind, write_atomic};
 use crate::chain::TAIL_FILE;
 use crate::frame::{FRAME_HEADER_BYTES, FrameHeader, FrameKind, Salt, frame_len};
+use crate::pool::OLD_DATA_TICKS;
 use crate::segment::Segment;
 use crate::segment_file::{ShutdownCheckpoint, create_segment, delete_segment, write_index};
 use crate::space::Headroom;
@@ -239,6 +240,7 @@ impl LogWriter {
             Op::DeleteSegments { segments } => self.schedule_delete(segments),
             Op::SaveIndex { segment, index } => self.unsaved_indexes.push((segment, index)),
             Op::Idle => self.go_idle(log, completed)?,
+            Op::EraseOldData => self.erase_old_data(log)?,
             Op::Close => {
                 self.close(log, completed)?;
                 self.file = None;
@@ -398,6 +400,7 @@ impl LogWriter {
         segment: &Arc<Segment>,
         state: &EndState,
     ) -> Result<(), FileError> {
+        self.erase_old_data(log)?;
         let header = segment.header.as_ref().expect("a planned segment has a header");
         let (file, len_bytes) =
             create_segment(&log.shared, &segment.path, header, state, log.segment_bytes())?;
@@ -412,7 +415,20 @@ impl LogWriter {
         // A truncation may have removed earlier entries.
         self.written_below = Index::new(0);
         self.has_marker = false;
+        log.lock().old_data_ticks = self.old_data_ticks();
         Ok(())
+    }
+
+    /// The value of [`LogState::old_data_ticks`](super::LogState::old_data_ticks) for a file that this writer has just
+    /// begun to use. It has no old data if at most a marker follows the entries.
+    pub(super) fn old_data_ticks(&self) -> Option<u64> {
+        (self.allocated_end > self.position + FRAME_HEADER_BYTES as u64).then_some(OLD_DATA_TICKS)
+    }
+
+    /// Removes the allocated blocks after the last entry if they may contain the records of a deleted segment.
+    fn erase_old_data(&mut self, log: &LogInner) -> Result<(), FileError> {
+        let has_old_data = log.lock().old_data_ticks.take().is_some();
+        if has_old_data { self.shorten_file(log) } else { Ok(()) }
     }
 
     /// Removes the allocated blocks after the last entry if they exceed [`SPARE_BYTES_MAX`].

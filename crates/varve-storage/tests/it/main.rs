@@ -8,6 +8,7 @@ mod create_times;
 mod damaged_files;
 mod deletions;
 mod directory;
+mod erasure;
 mod fixtures;
 mod full_disks;
 mod growth;
