@@ -1,4 +1,4 @@
-//! Compaction by key: decides when it is due, and builds the files.
+//! Compaction by key, and the other rewrites of archive files: decides when they are due, and builds the files.
 //!
 //! Records below the manifest's `clean_end` are *clean*: each key occurs at most once among them. Later records are
 //! *dirty*. A [`Pass`] has three phases:
@@ -12,10 +12,14 @@
 //!
 //! The order of the third phase lets a pass stop after any change: when a record becomes clean, all older records of
 //! its key are gone. A deletion is only removed from a clean file, so it never uncovers an older value.
+//!
+//! The third phase alone copies the tail, [merges](Pass::merge) small files, and [erases](Pass::erase) trimmed records.
 
 mod key_map;
 
-use varve_types::{Batch, BatchError, Index, Limits, Offset, PartitionId, RecordRef, Timestamp};
+use varve_types::{
+    BATCH_BYTES_MAX, Batch, BatchError, Index, Limits, Offset, PartitionId, RecordRef, Timestamp,
+};
 
 use self::key_map::{Bitmap, KeyMap};
 use crate::{
@@ -33,6 +37,10 @@ const INDEX_ENTRY_BYTES: u64 = 16;
 /// nothing is committed meanwhile.
 const KEY_PARTS_MAX: f64 = 8.0;
 
+/// A merged file is at least this many times as large as each of its parts. So a byte is merged at most twice on its
+/// way from a file of 1 MiB to one of 64 MiB, and five times from one of 1 KiB.
+const MERGE_GROWTH: u64 = 8;
+
 /// Replaces the time of the first compaction if a deletion has expired, but must stay as the last record. It tells
 /// [`Pass::plan`] that another pass is useless until a record follows.
 const EXPIRED: Timestamp = Timestamp::new(i64::MIN + 1);
@@ -44,8 +52,8 @@ pub struct CompactionPolicy {
     pub min_lag_ms: u64,
     /// `max.compaction.lag.ms`: a dirty record of this age makes a compaction due. `u64::MAX` means never.
     pub max_lag_ms: u64,
-    /// `segment.ms`: a record of this age can be compacted although its segment is not complete. The caller applies it
-    /// to [`Cleanable::end`].
+    /// `segment.ms`: a record of this age can be compacted although its segment is not complete. The caller applies
+    /// [`CompactionPolicy::cleanable_age_ms`] to [`Cleanable::end`].
     pub segment_ms: u64,
     /// `min.cleanable.dirty.ratio`: this share of dirty bytes, from 0 to 1, makes a compaction due.
     pub dirty_ratio: f64,
@@ -65,6 +73,26 @@ impl Default for CompactionPolicy {
     }
 }
 
+impl CompactionPolicy {
+    /// The age from which a record can be compacted although its segment is not complete.
+    ///
+    /// Once the oldest dirty record has reached the maximum lag, all records can. Otherwise the next ones would reach it
+    /// right after the pass, and start another one.
+    pub fn cleanable_age_ms(&self, oldest_dirty: Option<Timestamp>, now: Timestamp) -> u64 {
+        if self.is_late(oldest_dirty, now) { 0 } else { self.segment_ms }
+    }
+
+    fn is_late(&self, oldest_dirty: Option<Timestamp>, now: Timestamp) -> bool {
+        oldest_dirty.is_some_and(|time| has_passed(time, self.max_lag_ms, now))
+    }
+
+    /// The time after its first compaction at which a deletion starts a pass of its own. Until then it waits for one
+    /// that is due anyway, or for more deletions to expire.
+    fn deletion_lag_ms(&self) -> u64 {
+        self.delete_retention_ms.saturating_add(self.delete_retention_ms.min(self.max_lag_ms))
+    }
+}
+
 /// The resources of a [`Pass`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CompactionLimits {
@@ -77,11 +105,19 @@ pub struct CompactionLimits {
     /// If no compaction is due, the cleanable part of the tail is copied to the archive once it has this size. 16 MiB
     /// by default.
     pub copy_bytes: u64,
+    /// A batch that exceeds this size after it was compressed again is split. [`BATCH_BYTES_MAX`] by default and at
+    /// most.
+    pub batch_bytes: usize,
 }
 
 impl Default for CompactionLimits {
     fn default() -> Self {
-        Self { memory_bytes: 16 * 1024 * 1024, file_bytes: FILE_BYTES_MAX, copy_bytes: 16 * 1024 * 1024 }
+        Self {
+            memory_bytes: 16 * 1024 * 1024,
+            file_bytes: FILE_BYTES_MAX,
+            copy_bytes: 16 * 1024 * 1024,
+            batch_bytes: BATCH_BYTES_MAX,
+        }
     }
 }
 
@@ -108,11 +144,24 @@ impl CompactionLimits {
         size.bytes <= self.file_bytes && size.records <= self.memory_bytes as u64 / 4 / INDEX_ENTRY_BYTES
     }
 
-    /// Whether merging two neighbours is worth rewriting a file in which nothing changes. A file is not rewritten for a
-    /// much smaller successor, because each pass appends one.
-    fn merges(&self, first: Size, second: Size) -> bool {
-        let both = first.plus(second);
-        first.bytes / 4 <= second.bytes && both.bytes <= self.file_bytes / 2 && self.allows(both)
+    /// The longest run at the start of `files` that is worth merging, by [`MERGE_GROWTH`]. A run is local, and either
+    /// clean or dirty.
+    fn mergeable<'a>(&self, files: &'a [FileEntry], clean_end: Offset) -> Option<&'a [FileEntry]> {
+        let is_clean = files.first()?.end <= clean_end;
+        let mut total = Size { bytes: 0, records: 0 };
+        let mut largest_bytes = 0;
+        let mut run = None;
+        for (last, file) in files.iter().enumerate() {
+            total = total.plus(Size::of_file(file));
+            if !file.is_local() || (file.end <= clean_end) != is_clean || !self.allows(total) {
+                break;
+            }
+            largest_bytes = file.size_bytes.max(largest_bytes);
+            if total.bytes / MERGE_GROWTH >= largest_bytes.max(1) {
+                run = Some(&files[..=last]);
+            }
+        }
+        run
     }
 }
 
@@ -185,12 +234,15 @@ pub enum Step {
     Done,
 }
 
-/// One compaction of a partition, or one copy of its tail to the archive.
+/// One compaction of a partition, or one copy of records into new files.
 ///
 /// A pass can be dropped at any time, and any replica can plan the next one. The log may be trimmed while it runs.
 #[derive(Debug)]
 pub struct Pass {
-    cleanable: Cleanable,
+    partition: PartitionId,
+    log_start: Offset,
+    /// The border between two batches at which the inputs end, or would end with enough memory.
+    end: Offset,
     limits: CompactionLimits,
     /// `None` if the pass only copies.
     expiry: Option<Expiry>,
@@ -248,6 +300,7 @@ struct Cursor {
 #[derive(Debug)]
 struct Output {
     writer: FileWriter,
+    /// The start of the first input. The new file begins later if the log does.
     start: Offset,
     /// The end of the inputs so far.
     end: Offset,
@@ -266,6 +319,8 @@ struct Size {
 struct Expiry {
     now: Timestamp,
     retention_ms: u64,
+    /// The time that deletions store if they are compacted for the first time.
+    append_time: Timestamp,
     /// The end of the records that are known to exist. The record before it is never removed, so that a read below the
     /// high watermark always finds a batch.
     log_end: Offset,
@@ -274,77 +329,126 @@ struct Expiry {
 impl Pass {
     /// Plans the pass that is due, if any. It does no I/O.
     ///
-    /// A compaction is due if the dirty ratio is reached, a dirty record has reached the maximum lag, or a deletion has
-    /// expired. Otherwise a copy of the tail is due if it has reached [`CompactionLimits::copy_bytes`]. A file that
-    /// ends after [`Cleanable::end`] is left as it is, and so is the tail while the manifest has [`FILES_MAX`] files.
-    /// No compaction is due while a file is not local, because it reads and replaces files.
+    /// A compaction is due if the dirty ratio is reached, or a dirty record has reached the maximum lag. It also removes
+    /// the expired deletions. If none comes within another retention or the maximum lag, a pass removes only these.
+    /// That pass leaves the dirty records alone: it would compact new deletions, whose expiry would start the next one.
+    ///
+    /// Otherwise a copy of the tail is due if it has reached [`CompactionLimits::copy_bytes`]. A file that ends after
+    /// [`Cleanable::end`] is left as it is, and so is the tail while the manifest has [`FILES_MAX`] files. No
+    /// compaction is due while a file is not local, because it reads and replaces files.
     pub fn plan(
         manifest: &Manifest,
         cleanable: &Cleanable,
         policy: &CompactionPolicy,
         limits: &CompactionLimits,
     ) -> Option<Self> {
-        let files = manifest.files_from(cleanable.log_start);
-        let cleanable_files = &files[..files.partition_point(|file| file.end <= cleanable.end)];
+        let Cleanable { partition, log_start, end, append_time, .. } = *cleanable;
+        let files = manifest.files_from(log_start);
+        let cleanable_files = &files[..files.partition_point(|file| file.end <= end)];
         let clean_files = files.partition_point(|file| file.end <= manifest.clean_end());
-        let tail_start = manifest.end().max(cleanable.log_start);
-        let has_tail = tail_start < cleanable.end && manifest.files().len() < FILES_MAX;
+        let first_dirty = clean_files.min(cleanable_files.len());
+        let tail = Input::tail(manifest, log_start, end);
         let expiry = Expiry {
             now: cleanable.retention_time,
             retention_ms: policy.delete_retention_ms,
-            log_end: manifest.end().max(cleanable.end),
+            append_time,
+            log_end: manifest.end().max(end),
         };
 
         let bytes = |files: &[FileEntry]| files.iter().map(|file| file.size_bytes as f64).sum::<f64>();
         let dirty_bytes = bytes(&files[clean_files..]) + cleanable.tail_bytes as f64;
         let is_dirty_enough =
             dirty_bytes >= policy.dirty_ratio * (bytes(&files[..clean_files]) + dirty_bytes);
-        let is_late = cleanable
-            .oldest_dirty
-            .is_some_and(|time| has_passed(time, policy.max_lag_ms, cleanable.append_time));
-        let has_dirty = has_tail || cleanable_files.len() > clean_files;
-        let is_due = (has_dirty && (is_dirty_enough || is_late))
-            || cleanable_files.iter().any(|file| expiry.changes(file));
-        let compacts = is_due && files.iter().all(FileEntry::is_local);
-        let copies = has_tail && cleanable.tail_bytes >= limits.copy_bytes;
+        let has_dirty = tail.is_some() || cleanable_files.len() > clean_files;
+        let cleans = has_dirty && (is_dirty_enough || policy.is_late(cleanable.oldest_dirty, append_time));
+        let overdue = Expiry { retention_ms: policy.deletion_lag_ms(), ..expiry };
+        let is_due = cleans || files[..first_dirty].iter().any(|file| overdue.changes(file));
+        if !is_due || !files.iter().all(FileEntry::is_local) {
+            let tail = tail.filter(|_| cleanable.tail_bytes >= limits.copy_bytes)?;
+            return Self::copy(manifest, partition, log_start, vec![tail], limits);
+        }
 
-        let mut inputs = match (compacts, copies) {
-            (true, _) => cleanable_files.iter().map(Input::file).collect(),
-            (false, true) => Vec::new(),
-            (false, false) => return None,
-        };
-        let first_dirty = clean_files.min(inputs.len());
-        if has_tail {
-            inputs.push(Input::tail(tail_start, cleanable.end));
+        let mut inputs: Vec<_> = cleanable_files.iter().map(Input::file).chain(tail).collect();
+        if !cleans {
+            inputs.truncate(first_dirty);
         }
-        let dirty_start =
-            inputs.get(first_dirty).map_or(cleanable.end, |input| input.start.max(cleanable.log_start));
-        if compacts {
-            let end = dirty_start.checked_add(limits.dirty_records_max()).unwrap_or(Offset::MAX);
-            end_near(&mut inputs, first_dirty, end);
-        }
+        let dirty_start = inputs.get(first_dirty).map_or(end, |input| input.start.max(log_start));
+        let dirty_end = dirty_start.checked_add(limits.dirty_records_max()).unwrap_or(Offset::MAX);
+        end_near(&mut inputs, first_dirty, dirty_end);
         let dirty_records = inputs.last()?.end.distance_from(dirty_start).unwrap_or(0);
-
         let mut pass = Self {
-            cleanable: *cleanable,
-            limits: *limits,
-            expiry: compacts.then_some(expiry),
-            version: manifest.version(),
-            file_count: manifest.files().len(),
+            end,
+            expiry: Some(expiry),
             first_dirty,
-            rewritten_inputs: inputs.len(),
-            inputs,
             dirty_start,
             dirty_superseded: Bitmap::new(dirty_records),
             keys: KeyMap::new(limits.key_map_bytes_max(dirty_records)),
+            ..Self::copy(manifest, partition, log_start, inputs, limits)?
+        };
+        pass.begin(Phase::CollectKeys);
+        Some(pass)
+    }
+
+    /// Plans the merge of small neighbouring local files, if there are enough of a similar size. It removes no records,
+    /// so it suits every topic.
+    pub fn merge(
+        manifest: &Manifest,
+        partition: PartitionId,
+        log_start: Offset,
+        limits: &CompactionLimits,
+    ) -> Option<Self> {
+        let files = manifest.files_from(log_start);
+        let run =
+            (0..files.len()).find_map(|first| limits.mergeable(&files[first..], manifest.clean_end()))?;
+        Self::copy(manifest, partition, log_start, run.iter().map(Input::file).collect(), limits)
+    }
+
+    /// Plans the next pass that separates the records before the log start from the others, so that they can be deleted.
+    /// One pass rewrites the local file in which the log starts. Another one copies the tail up to `tail_end`, a border
+    /// between two stable batches, unless the manifest has [`FILES_MAX`] files.
+    pub fn erase(
+        manifest: &Manifest,
+        partition: PartitionId,
+        log_start: Offset,
+        tail_end: Offset,
+        limits: &CompactionLimits,
+    ) -> Option<Self> {
+        let input = match manifest.trimmed_file(log_start) {
+            Some(file) => Input::file(file),
+            None => Input::tail(manifest, log_start, tail_end)?,
+        };
+        Self::copy(manifest, partition, log_start, vec![input], limits)
+    }
+
+    /// A pass that writes the records of consecutive inputs from the log start on. `None` if there are no inputs.
+    fn copy(
+        manifest: &Manifest,
+        partition: PartitionId,
+        log_start: Offset,
+        inputs: Vec<Input>,
+        limits: &CompactionLimits,
+    ) -> Option<Self> {
+        let start = inputs.first()?.start.max(log_start);
+        Some(Self {
+            partition,
+            log_start,
+            end: inputs.last()?.end,
+            limits: *limits,
+            expiry: None,
+            version: manifest.version(),
+            file_count: manifest.files().len(),
+            first_dirty: 0,
+            rewritten_inputs: inputs.len(),
+            inputs,
+            dirty_start: start,
+            dirty_superseded: Bitmap::default(),
+            keys: KeyMap::new(0),
             phase: Phase::Write,
-            cursor: Cursor::default(),
+            cursor: Cursor { offset: start, ..Cursor::default() },
             output: None,
             finished: None,
             progress: 0.0,
-        };
-        pass.begin(if compacts { Phase::CollectKeys } else { Phase::Write });
-        Some(pass)
+        })
     }
 
     /// Does the next step, which reads about 1 MiB of batches or one key index. It blocks.
@@ -481,7 +585,7 @@ impl Pass {
         // A change must cover a file as a whole, even if the log starts inside it.
         let start = if is_tail { self.cursor.offset } else { input.start };
         let mut output = self.output.take().unwrap_or_else(|| Output {
-            writer: FileWriter::new(self.cleanable.partition, self.version, start),
+            writer: FileWriter::new(self.partition, self.version, self.cursor.offset),
             start,
             end: start,
             replaced_files: 0,
@@ -493,13 +597,16 @@ impl Pass {
         let mut bytes = Vec::new();
         let mut is_full = false;
         for (stored, compacted_at) in &batches {
-            if let Some((kept, compacted_at)) = self.compact(stored, *compacted_at)? {
-                // A change can end inside the tail, but not inside a file.
-                is_full = is_tail && !output.is_empty() && !self.limits.allows(output.size_with(&kept.batch));
-                if is_full {
-                    break;
-                }
-                output.writer.push(&kept, compacted_at, &mut bytes)?;
+            let (kept, compacted_at) = self.compact(stored, *compacted_at)?;
+            // A change can end inside the tail, but not inside a file.
+            is_full = is_tail
+                && !output.is_empty()
+                && kept.iter().any(|batch| !self.limits.allows(output.size_with(batch)));
+            if is_full {
+                break;
+            }
+            for batch in kept {
+                output.writer.push(&StoredBatch { batch, ..*stored }, compacted_at, &mut bytes)?;
             }
             self.cursor.move_past(stored);
         }
@@ -515,30 +622,15 @@ impl Pass {
 
     /// Whether the file at the cursor becomes part of the current output, or begins one if there is none.
     fn takes_file(&self) -> bool {
-        let index = self.cursor.input;
-        let size_at = |index: usize| self.inputs[index].file.as_ref().map(Size::of_file);
-        let Some(size) = size_at(index) else { return false };
-        match &self.output {
-            Some(output) if self.changes(index) => {
-                output.is_empty() || self.limits.allows(output.size().plus(size))
-            }
-            Some(output) => !output.is_empty() && self.limits.merges(output.size(), size),
-            None if self.changes(index) => true,
-            // The size that a changed successor will have is not known. The next pass can merge it.
-            None => {
-                let next = index + 1;
-                next < self.rewritten_inputs
-                    && !self.changes(next)
-                    && size_at(next).is_some_and(|next| self.limits.merges(size, next))
-            }
-        }
-    }
-
-    /// Whether an input must be rewritten.
-    fn changes(&self, index: usize) -> bool {
-        let input = &self.inputs[index];
-        let has_expired = self.expiry.zip(input.file).is_some_and(|(expiry, file)| expiry.changes(&file));
-        index >= self.first_dirty || !input.superseded.is_empty() || has_expired
+        let input = &self.inputs[self.cursor.input];
+        let Some(file) = &input.file else { return false };
+        let changes = self.cursor.input >= self.first_dirty
+            || !input.superseded.is_empty()
+            || self.expiry.is_some_and(|expiry| expiry.changes(file));
+        let fits = |output: &Output| {
+            output.is_empty() || self.limits.allows(output.size().plus(Size::of_file(file)))
+        };
+        changes && self.output.as_ref().is_none_or(fits)
     }
 
     /// Returns the remaining records of the batch at the cursor, and when their deletions were first compacted.
@@ -546,27 +638,34 @@ impl Pass {
         &self,
         stored: &StoredBatch,
         compacted_at: Option<Timestamp>,
-    ) -> Result<Option<(StoredBatch, Option<Timestamp>)>, BatchError> {
-        if stored.batch.is_marker() {
+    ) -> Result<(Vec<Batch>, Option<Timestamp>), BatchError> {
+        let batch = &stored.batch;
+        if batch.is_marker() {
             // It only remains where it shows readers the end of the records.
-            let is_last = stored.batch.last_offset().next() >= self.cleanable.end;
-            return Ok(is_last.then(|| (stored.clone(), None)));
+            let is_last = batch.last_offset().next() >= self.end;
+            return Ok((Vec::from_iter(is_last.then(|| batch.clone())), None));
         }
-        let Some(expiry) = self.expiry else { return Ok(Some((stored.clone(), None))) };
-        let has_expired = compacted_at.is_some_and(|time| expiry.has_expired(time));
+        if self.expiry.is_none() && batch.base_offset() >= self.log_start {
+            return Ok((vec![batch.clone()], compacted_at));
+        }
+        let expired = self.expiry.filter(|expiry| compacted_at.is_some_and(|time| expiry.has_expired(time)));
+        let limits = Limits { batch_bytes_max: self.limits.batch_bytes, ..Limits::default() };
         let mut number = self.cursor.records;
         let mut has_deletion = false;
-        let kept = stored.batch.retain(&Limits::default(), |record| {
-            let is_obsolete = record.offset < self.cleanable.log_start || self.is_superseded(record, number);
+        let kept = batch.retain_or_split(&limits, |record| {
+            let is_obsolete = record.offset < self.log_start || self.is_superseded(record, number);
             number += 1;
             let is_deletion = record.key.is_some() && record.value.is_none();
-            let is_kept = !is_obsolete && (!is_deletion || !has_expired || expiry.is_last(record.offset));
+            let has_expired = is_deletion && expired.is_some_and(|expiry| !expiry.is_last(record.offset));
+            let is_kept = !is_obsolete && !has_expired;
             has_deletion |= is_kept && is_deletion;
             is_kept
         })?;
-        let time = if has_expired { EXPIRED } else { compacted_at.unwrap_or(self.cleanable.append_time) };
-        let stored = |batch| StoredBatch { term: stored.term, append_time: stored.append_time, batch };
-        Ok(kept.map(|batch| (stored(batch), has_deletion.then_some(time))))
+        let time = match expired {
+            Some(_) => Some(EXPIRED),
+            None => compacted_at.or(self.expiry.map(|expiry| expiry.append_time)),
+        };
+        Ok((kept, time.filter(|_| has_deletion)))
     }
 
     /// Whether a record of the input at the cursor is marked. `number` is its number in the input.
@@ -603,8 +702,8 @@ impl Pass {
 
     /// Moves the cursor to the start of an input, or past the last one.
     fn seek(&mut self, input: usize) {
-        let start = self.inputs.get(input).map_or(self.cleanable.end, |input| input.start);
-        self.cursor = Cursor { input, offset: start.max(self.cleanable.log_start), records: 0 };
+        let start = self.inputs.get(input).map_or(self.end, |input| input.start);
+        self.cursor = Cursor { input, offset: start.max(self.log_start), records: 0 };
     }
 
     fn leave_finished_input(&mut self) {
@@ -621,7 +720,7 @@ impl Pass {
         let mut batches = match &input.file {
             Some(file) => io.read_file(file, |reader| reader.read_for_compaction(from, STEP_BYTES))?,
             None => {
-                let batches = io.read_tail(from, self.cleanable.end, STEP_BYTES)?;
+                let batches = io.read_tail(from, self.end, STEP_BYTES)?;
                 batches.into_iter().map(|stored| (stored, None)).collect()
             }
         };
@@ -664,8 +763,11 @@ impl Input {
         }
     }
 
-    fn tail(start: Offset, end: Offset) -> Self {
-        Self { file: None, start, end, superseded: Bitmap::default() }
+    /// The tail below `end`. `None` if it has no records, or the manifest has no room for another file.
+    fn tail(manifest: &Manifest, log_start: Offset, end: Offset) -> Option<Self> {
+        let start = manifest.end().max(log_start);
+        let is_usable = start < end && manifest.files().len() < FILES_MAX;
+        is_usable.then(|| Self { file: None, start, end, superseded: Bitmap::default() })
     }
 }
 

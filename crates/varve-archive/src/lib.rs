@@ -7,8 +7,8 @@
 //! Callers write the bytes of new files, and give access to existing ones with [`ReadAt`] and [`PassIo`].
 //!
 //! Where to start: a [`Manifest`] lists the files, and a [`ManifestChange`] replaces some of them. [`FileWriter`]
-//! encodes a file, and [`FileReader`] searches one. A [`Pass`] compacts. An [`ArchivedLog`] is a whole partition in a
-//! backup, and the beginning of a restored or branched one.
+//! encodes a file, and [`FileReader`] searches one. A [`Pass`] compacts or merges. An [`ArchivedLog`] is a whole
+//! partition in a backup, and the beginning of a restored or branched one.
 //!
 //! ```
 //! use std::sync::Arc;

@@ -173,6 +173,11 @@ impl Manifest {
         &self.files[self.count_before(offset)..]
     }
 
+    /// The local file that has offsets on both sides of the log start, and thus keeps trimmed records on the disks.
+    pub fn trimmed_file(&self, log_start: Offset) -> Option<&FileEntry> {
+        self.files_from(log_start).first().filter(|file| file.is_local() && file.start < log_start)
+    }
+
     /// The end of the archive. Earlier offsets are read from the files, all others from the tail. It never decreases.
     pub fn end(&self) -> Offset {
         self.end

@@ -8,7 +8,8 @@
 
 use crate::remote_cache::{ReadAhead, StoredFile, unavailable};
 use crate::{
-    ArchiveStatus, CacheMiss, CachePin, FileStores, Isolation, LOAD_TIMEOUT, Partition, Progress, ReadError,
+    ArchiveStatus, ArchiveWorkError, CacheMiss, CachePin, FileStores, Isolation, LOAD_TIMEOUT, Partition,
+    Progress, ReadError,
 };
 use std::cmp::Reverse;
 use std::ops::Range;
@@ -16,7 +17,7 @@ use std::sync::{Arc, PoisonError};
 use tokio::time::Instant;
 use varve_archive::{FileEntry, FileReader, FormatError, Manifest, Place};
 use varve_env::store::{ObjectStore, StoreError};
-use varve_storage::{self as storage, ArchiveError, BoundedRead, TimestampedOffset};
+use varve_storage::{self as storage, ArchiveError, BoundedRead, SEGMENT_AGE_PARTS, TimestampedOffset};
 use varve_types::{Offset, Timestamp};
 
 /// How often one operation loads parts of files. One that needs more does not fit into the cache.
@@ -197,8 +198,11 @@ impl Partition {
 
     /// Reads all archive files of this replica at the rate of [`Peers::set_archive_rate`](crate::Peers::set_archive_rate),
     /// and checks them. Damaged ones are fetched again. May be cancelled.
-    pub async fn verify_archive(&self) {
-        self.group().verify_archive().await;
+    ///
+    /// # Errors
+    /// If a file could not be read for another reason than damage. The others are checked nevertheless.
+    pub async fn verify_archive(&self) -> Result<(), ArchiveWorkError> {
+        Ok(self.group().verify_archive().await?)
     }
 
     /// The applied manifest.
@@ -352,10 +356,12 @@ impl Partition {
         }
         if let Some(age_ms) = retention.age_ms {
             let oldest_kept = Timestamp::new(now.get().saturating_sub(age_ms.max(0)));
+            // Each trim inside a file causes an erasure, which rewrites the file. So it waits as long as a segment can.
+            let overdue = Timestamp::new(oldest_kept.get().saturating_sub(age_ms.max(0) / SEGMENT_AGE_PARTS));
             if files.first().is_some_and(|file| file.first_append_time < oldest_kept) {
                 let kept_from = match files.iter().find(|file| file.last_append_time >= oldest_kept) {
                     // Not by whole files: compaction merges old records with new ones, so that a file may never expire.
-                    Some(file) if file.is_local() => self
+                    Some(file) if file.is_local() && file.first_append_time < overdue => self
                         .with_file(file, |reader| reader.offset_at_time(oldest_kept, log_start))?
                         .unwrap_or(file.end),
                     Some(file) => file.start,

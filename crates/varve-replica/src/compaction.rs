@@ -1,17 +1,22 @@
-//! Runs a pass of compaction on the leader of a partition. `varve-archive` decides what the pass reads and writes.
+//! Runs passes on the leader of a partition: compaction, merges of small files, and the erasure of deleted records.
+//! `varve-archive` decides what a pass reads and writes.
 
 use crate::raft::{ManifestTurn, RaftGroup};
 use crate::{ArchiveWorkError, Partition, ReadError};
 use std::io;
-use std::sync::{Arc, PoisonError};
+use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
 use varve_archive::{
-    Cleanable, CompactionLimits, CompactionPolicy, FileEntry, FileReader, FormatError, ManifestChange, Pass,
-    PassIo, Step,
+    Cleanable, CompactionLimits, CompactionPolicy, FileEntry, FileReader, FormatError, Manifest,
+    ManifestChange, Pass, PassIo, Step,
 };
 use varve_storage::{self as storage, ArchiveError, NewFile, PartitionLog, StoredBatch, Transactions};
 use varve_types::{Offset, Timestamp};
+
+/// The longest time for which deleted records stay on the disks because they share a segment or a file with others.
+/// The maximum compaction lag of a topic can shorten it.
+const ERASURE_LAG_MAX: Duration = Duration::from_secs(3600);
 
 /// The result of a complete pass.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,6 +25,15 @@ pub struct Compacted {
     pub bytes_processed: u64,
     /// Size of the archive after the pass, in bytes.
     pub archive_bytes: u64,
+}
+
+/// Deleted records that wait for their erasure. A later trim or compaction often frees their segment or file without it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PendingErasure {
+    /// When the leader first saw them.
+    since: Instant,
+    /// The offset below which records were deleted at that time.
+    end: Offset,
 }
 
 impl Partition {
@@ -42,17 +56,118 @@ impl Partition {
             if let Some(FileEntry { start, end, .. }) = group.missing_files().first().copied() {
                 return Err(ArchiveError::Missing { start, end }.into());
             }
-            match self.run_passes(&turn, policy, limits).await {
-                Err(_) if group.leading() != Some(turn.term) => Err(ArchiveWorkError::Interrupted),
-                Err(ArchiveWorkError::Archive(ArchiveError::Missing { end, .. }))
-                    if end <= self.progress().log_start_offset =>
-                {
-                    Err(ArchiveWorkError::Interrupted)
-                }
-                result => result.inspect_err(|_| group.request_archive_sync()),
-            }
+            let result = self.run_passes(&turn, policy, limits).await;
+            result.map_err(|error| self.pass_error(&turn, error))
         };
         group.in_background(compacting).await
+    }
+
+    /// If this replica leads, does the work on the archive that any topic can need. Call it regularly. Returns `None`
+    /// if nothing is due, and whenever [`Partition::move_file`] would have to wait. May be cancelled.
+    ///
+    /// - It merges small files, such as those that branches leave.
+    /// - It erases trimmed and compacted records that share a segment or a local file with others. It copies the others
+    ///   to a new file, so that all replicas delete the old one. This begins within an hour of the deletion, or within
+    ///   the maximum lag of `policy`.
+    ///
+    /// # Errors
+    /// If a pass ends early. Nothing is lost then.
+    pub async fn tidy_archive(
+        &self,
+        policy: &CompactionPolicy,
+        limits: &CompactionLimits,
+    ) -> Result<Option<Compacted>, ArchiveWorkError> {
+        let group = self.group();
+        let (manifest, log_start) = group.applied_archive();
+        let tail_end = self.due_erasure(&manifest, log_start, policy);
+        if tail_end.is_none() && Pass::merge(&manifest, group.id(), log_start, limits).is_none() {
+            return Ok(None);
+        }
+        let tidying = async |turn: ManifestTurn| {
+            let result = self.merge_and_erase(&turn, log_start, tail_end, limits).await;
+            result.map(Some).map_err(|error| self.pass_error(&turn, error))
+        };
+        group.in_background(tidying).await
+    }
+
+    async fn merge_and_erase(
+        &self,
+        turn: &ManifestTurn,
+        log_start: Offset,
+        tail_end: Option<Offset>,
+        limits: &CompactionLimits,
+    ) -> Result<Compacted, ArchiveWorkError> {
+        let group = self.group();
+        let mut bytes_processed = 0;
+        if let Some(pass) = Pass::merge(&self.manifest(), group.id(), log_start, limits) {
+            bytes_processed += run_pass(group, turn, pass).await?.1;
+        }
+        if let Some(tail_end) = tail_end {
+            while let Some(pass) = Pass::erase(&self.manifest(), group.id(), log_start, tail_end, limits) {
+                bytes_processed += run_pass(group, turn, pass).await?.1;
+            }
+            if group.archive_end().max(log_start) < tail_end {
+                return Err(ArchiveWorkError::TooManyFiles);
+            }
+            *self.pending_erasure() = None;
+        }
+        Ok(Compacted { bytes_processed, archive_bytes: self.manifest().size_bytes() })
+    }
+
+    /// If deleted records have waited long enough, returns the offset up to which their erasure copies the tail.
+    fn due_erasure(
+        &self,
+        manifest: &Manifest,
+        log_start: Offset,
+        policy: &CompactionPolicy,
+    ) -> Option<Offset> {
+        let deleted_end = manifest.clean_end().max(log_start);
+        let tail_start = manifest.end().max(log_start);
+        let stable_end = self.progress().last_stable_offset;
+        // The replicas delete the earlier segments by themselves.
+        let mut segments = self.log().segments();
+        segments.drain(..segments.iter().rposition(|segment| segment.base_offset <= tail_start).unwrap_or(0));
+        let in_tail =
+            Some(segments.first()?.base_offset).filter(|base| *base < deleted_end && tail_start < stable_end);
+        let in_file = manifest.trimmed_file(log_start).map(|file| file.start);
+
+        let mut pending = self.pending_erasure();
+        let oldest = in_tail.into_iter().chain(in_file).min();
+        pending.take_if(|pending| oldest.is_none_or(|oldest| oldest >= pending.end));
+        oldest?;
+        let since = pending.get_or_insert(PendingErasure { since: Instant::now(), end: deleted_end }).since;
+        // Half of the lag, because a record may first wait behind older ones, which then go without an erasure.
+        if since.elapsed() < ERASURE_LAG_MAX.min(Duration::from_millis(policy.max_lag_ms)) / 2 {
+            return None;
+        }
+        if in_tail.is_none() {
+            return Some(tail_start);
+        }
+        // The segment can end later on another replica, by less than the size of a segment.
+        let mut margin_bytes = 0;
+        for segment in &segments[1..] {
+            if margin_bytes >= self.log().segment_bytes() {
+                return Some(segment.base_offset.min(stable_end));
+            }
+            margin_bytes += segment.size_bytes;
+        }
+        Some(stable_end)
+    }
+
+    fn pending_erasure(&self) -> MutexGuard<'_, Option<PendingErasure>> {
+        self.group().archive_work.pending_erasure.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Distinguishes an interruption of a pass from a failure. After a failure, a damaged file is fetched again.
+    fn pass_error(&self, turn: &ManifestTurn, error: ArchiveWorkError) -> ArchiveWorkError {
+        let log_start = self.progress().log_start_offset;
+        let is_trimmed =
+            matches!(error, ArchiveWorkError::Archive(ArchiveError::Missing { end, .. }) if end <= log_start);
+        if is_trimmed || self.group().leading() != Some(turn.term) {
+            return ArchiveWorkError::Interrupted;
+        }
+        self.group().request_archive_sync();
+        error
     }
 
     /// Runs the pass that is due, and further ones if it is only [a part](Pass::is_partial).
@@ -93,13 +208,14 @@ impl Partition {
             };
             // As in Kafka, complete segments are cleanable. So are records whose segment Kafka would have completed.
             let complete_end = self.log().segments().last().map_or(log_start, |active| active.base_offset);
-            let inactive_end = first_younger(append_time, policy.segment_ms.min(policy.max_lag_ms))?;
+            oldest_dirty = self.append_time_at(dirty_start)?;
+            let inactive_end =
+                first_younger(append_time, policy.cleanable_age_ms(oldest_dirty, append_time))?;
             end = end.min(complete_end.max(inactive_end));
             if policy.min_lag_ms > 0 {
                 let now = group.peers().retention_time(Duration::from_millis(policy.min_lag_ms));
                 end = end.min(first_younger(now, policy.min_lag_ms)?);
             }
-            oldest_dirty = self.append_time_at(dirty_start)?;
         }
         // The archived records of a segment take space until its last record is archived too, so they count as dirty.
         let tail_start = manifest.end().max(log_start);

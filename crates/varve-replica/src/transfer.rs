@@ -17,7 +17,7 @@ use varve_archive::{
 };
 use varve_env::store::{ObjectStore, StoreError, StoreErrorKind};
 use varve_storage::{self as storage, ArchiveError, BoundedRead, StoredBatch, Transactions};
-use varve_types::{Offset, Term, Timestamp};
+use varve_types::{Limits, Offset, Term, Timestamp};
 
 /// Bytes that are read from the disk, or written to it, in one step.
 const STEP_BYTES: usize = 1024 * 1024;
@@ -547,9 +547,16 @@ impl FileBuilder {
                 self.rest.end = self.rest.start;
                 break;
             }
-            self.rest.start = stored.batch.last_offset().next();
+            let start = std::mem::replace(&mut self.rest.start, stored.batch.last_offset().next());
             if stored.batch.is_marker() {
                 self.marker = Some(stored);
+            } else if stored.batch.base_offset() < start {
+                // The log starts inside this batch. Nothing would erase its trimmed records from the new file.
+                for batch in
+                    stored.batch.retain_or_split(&Limits::default(), |record| record.offset >= start)?
+                {
+                    self.writer.push(&StoredBatch { batch, ..stored }, None, &mut self.bytes)?;
+                }
             } else {
                 self.writer.push(&stored, None, &mut self.bytes)?;
                 self.marker = None;

@@ -13,6 +13,7 @@ use varve_types::{
     BatchBuilder, Compression, HeaderRef, Index, Limits, Offset, PartitionId, Record, Term, Timestamp,
 };
 
+const PARTITION: PartitionId = PartitionId::new(7);
 const RETENTION_MS: u64 = 100;
 
 /// A record to append.
@@ -46,6 +47,8 @@ struct Partition {
     new_file: Vec<u8>,
     changes: Vec<ManifestChange>,
     tail_batches_read: usize,
+    /// What all passes have read and written.
+    bytes_processed: u64,
 }
 
 impl PassIo for Partition {
@@ -95,6 +98,7 @@ impl Partition {
             new_file: Vec::new(),
             changes: Vec::new(),
             tail_batches_read: 0,
+            bytes_processed: 0,
         }
     }
 
@@ -156,19 +160,51 @@ impl Partition {
         FileReader::open(Arc::new(self.files[&file.name].clone()), file).unwrap()
     }
 
+    fn oldest_dirty(&self) -> Option<Timestamp> {
+        let mut dirty = self.batches(self.manifest.clean_end().max(self.log_start), self.end());
+        dirty.next().map(|stored| stored.append_time)
+    }
+
+    fn plan_merge(&mut self) -> Option<Pass> {
+        self.new_file.clear();
+        Pass::merge(&self.manifest, PARTITION, self.log_start, &self.limits)
+    }
+
+    fn plan_erasure(&mut self) -> Option<Pass> {
+        self.new_file.clear();
+        Pass::erase(&self.manifest, PARTITION, self.log_start, self.end(), &self.limits)
+    }
+
+    /// Merges files if that is due.
+    fn merge(&mut self) {
+        if let Some(mut pass) = self.plan_merge() {
+            while self.step(&mut pass) {}
+        }
+    }
+
+    /// Does what the leader does in each of its rounds.
+    fn round(&mut self) {
+        let age_ms = self.policy.cleanable_age_ms(self.oldest_dirty(), self.now) as i64;
+        let young = self.log.iter().find(|stored| self.now.get() - stored.append_time.get() < age_ms);
+        self.run_until(young.map_or(self.end(), |stored| stored.batch.base_offset()));
+        self.merge();
+    }
+
+    fn bytes_produced(&self) -> u64 {
+        self.log.iter().map(|stored| stored.batch.size_bytes() as u64).sum()
+    }
+
     fn plan(&mut self, end: Offset) -> Option<Pass> {
         let tail = self.batches(self.manifest.end().max(self.log_start), end);
-        let mut dirty = self.batches(self.manifest.clean_end().max(self.log_start), self.end());
         let cleanable = Cleanable {
-            partition: PartitionId::new(7),
+            partition: PARTITION,
             log_start: self.log_start,
             end,
             tail_bytes: tail.map(|stored| stored.batch.size_bytes() as u64).sum(),
-            oldest_dirty: dirty.next().map(|stored| stored.append_time),
+            oldest_dirty: self.oldest_dirty(),
             append_time: self.now,
             retention_time: self.now,
         };
-        drop(dirty);
         self.new_file.clear();
         self.planned_at = self.now;
         self.cleanable_end = self.cleanable_end.max(end);
@@ -181,7 +217,7 @@ impl Partition {
         let step = pass.advance(self).unwrap();
         assert!((before..=1.0).contains(&pass.progress()));
         match step {
-            Step::Worked { .. } => {}
+            Step::Worked { bytes } => self.bytes_processed += bytes,
             Step::Change(change) => self.commit(change),
             Step::Done => {
                 assert!(self.new_file.is_empty());
@@ -224,7 +260,9 @@ impl Partition {
     /// Runs passes until none is due, and checks that nothing is left to remove. Returns their number.
     fn settle(&mut self) -> usize {
         self.policy.dirty_ratio = 0.0;
+        let max_lag_ms = std::mem::take(&mut self.policy.max_lag_ms);
         let passes = (0..1000).find(|_| !self.run()).expect("passes do not end");
+        self.policy.max_lag_ms = max_lag_ms;
         assert_eq!(self.offsets(), self.required());
         passes
     }
@@ -240,7 +278,8 @@ impl Partition {
         for stored in self.manifest.files().iter().flat_map(|file| self.read(file)) {
             let original = self.batches(stored.batch.base_offset(), self.end()).next().unwrap();
             assert_eq!((stored.term, stored.append_time), (original.term, original.append_time));
-            assert_eq!(stored.batch.last_offset(), original.batch.last_offset());
+            let may_be_split = original.batch.size_bytes() > self.limits.batch_bytes;
+            assert!(may_be_split || stored.batch.last_offset() == original.batch.last_offset());
             for record in records_of(&stored) {
                 assert_eq!(record, self.records[record.offset.get() as usize]);
                 offsets.push(record.offset.get());
@@ -306,6 +345,9 @@ enum Event {
         active_batches: usize,
         dirty_ratio: f64,
     },
+    /// These abandon the running pass too.
+    PlanMerge,
+    PlanErasure,
     Steps(usize),
 }
 
@@ -322,6 +364,8 @@ fn event(keys: u32) -> impl Strategy<Value = Event> {
         3 => (0..RETENTION_MS).prop_map(Event::Wait),
         1 => any::<prop::sample::Index>().prop_map(Event::Trim),
         4 => plan.prop_map(|(active_batches, dirty_ratio)| Event::Plan { active_batches, dirty_ratio }),
+        1 => Just(Event::PlanMerge),
+        1 => Just(Event::PlanErasure),
         8 => prop_oneof![1..12usize, 1..200usize].prop_map(Event::Steps),
     ]
 }
@@ -336,7 +380,7 @@ fn limits() -> impl Strategy<Value = CompactionLimits> {
     let file_bytes = prop::sample::select(&[1, 1500, 6000, 1 << 20]);
     let copy_bytes = prop::sample::select(&[1, 1000]);
     (memory_bytes, file_bytes, copy_bytes).prop_map(|(memory_bytes, file_bytes, copy_bytes)| {
-        CompactionLimits { memory_bytes, file_bytes, copy_bytes }
+        CompactionLimits { memory_bytes, file_bytes, copy_bytes, ..CompactionLimits::default() }
     })
 }
 
@@ -364,6 +408,8 @@ proptest! {
                     partition.policy.dirty_ratio = dirty_ratio;
                     pass = partition.plan(end);
                 }
+                Event::PlanMerge => pass = partition.plan_merge(),
+                Event::PlanErasure => pass = partition.plan_erasure(),
                 Event::Steps(count) => {
                     for _ in 0..count {
                         pass = pass.and_then(|mut pass| partition.step(&mut pass).then_some(pass));
@@ -477,9 +523,128 @@ fn a_deletion_expires_after_its_first_compaction_and_later_passes_do_not_renew_i
     partition.settle();
     assert_eq!(partition.offsets(), [1, 3, 4]);
     partition.wait(1);
-    partition.policy.dirty_ratio = 1.0;
+    partition.append([Put(4)]);
     assert!(partition.run());
-    assert_eq!(partition.offsets(), [3, 4]);
+    assert_eq!(partition.offsets(), [3, 4, 5]);
+}
+
+#[test]
+fn an_expired_deletion_waits_for_another_pass_and_then_starts_one_that_leaves_the_dirty_records() {
+    for (max_lag_ms, wait_ms) in [(u64::MAX, RETENTION_MS), (10, 10)] {
+        let mut partition = Partition::new();
+        partition.append([Delete(1), Put(2)]);
+        partition.settle();
+        partition.policy = CompactionPolicy { dirty_ratio: 1.0, max_lag_ms, ..partition.policy };
+        partition.wait(RETENTION_MS + wait_ms - 1);
+        partition.append([Delete(2)]);
+        assert!(!partition.run());
+        partition.wait(1);
+        assert!(partition.run());
+        assert_eq!(partition.offsets(), [1, 2]);
+        assert_eq!(partition.manifest.clean_end(), Offset::new(2));
+    }
+}
+
+/// A partition with 400 keys, in which one key is updated and one is deleted in each round.
+fn with_steady_deletions(
+    policy: CompactionPolicy,
+    rounds: u32,
+    mut check: impl FnMut(&Partition),
+) -> Partition {
+    const KEYS: u32 = 400;
+    let mut partition = Partition::new();
+    partition.append((0..KEYS).map(Put));
+    partition.settle();
+    partition.policy = policy;
+    for round in 0..rounds {
+        partition
+            .append([Put(round * 7 % KEYS), Delete((round * 7 + KEYS - 21) % KEYS + KEYS * (round % 2))]);
+        partition.wait(ROUND_MS);
+        partition.round();
+        check(&partition);
+    }
+    partition
+}
+
+const ROUND_MS: u64 = 10;
+
+#[test]
+fn steady_deletions_cost_a_small_multiple_of_the_produced_bytes_over_many_retentions() {
+    let policy =
+        CompactionPolicy { delete_retention_ms: RETENTION_MS, segment_ms: 20, ..CompactionPolicy::default() };
+    let partition = with_steady_deletions(policy, 1000, |partition| {
+        let multiple = partition.bytes_processed / partition.bytes_produced();
+        assert!(multiple < 8, "{multiple} times the produced bytes at {:?}", partition.now);
+    });
+    assert!(partition.manifest.clean_end() > Offset::new(2000), "compaction continues");
+}
+
+#[test]
+fn the_maximum_lag_removes_deleted_values_in_time_with_one_pass_for_each_lag() {
+    const LAG_MS: u64 = 20 * ROUND_MS;
+    // By itself, the segment's age would let a pass cover only the records that are late.
+    let policy = CompactionPolicy {
+        delete_retention_ms: RETENTION_MS,
+        max_lag_ms: LAG_MS,
+        dirty_ratio: 1.0,
+        ..CompactionPolicy::default()
+    };
+    let mut clean_ends = BTreeSet::new();
+    let partition = with_steady_deletions(policy, 300, |partition| {
+        // The model checks that no clean record has an older one of its key.
+        let lag_ms = partition.oldest_dirty().map_or(0, |time| partition.now.get() - time.get());
+        assert!((lag_ms as u64) < LAG_MS);
+        clean_ends.insert(partition.manifest.clean_end());
+    });
+    let lags = 300 * ROUND_MS / LAG_MS;
+    assert_eq!(clean_ends.len() as u64, lags + 1);
+    assert!(partition.bytes_processed < 6 * lags * partition.manifest.size_bytes());
+}
+
+#[test]
+fn a_batch_that_no_longer_fits_without_a_deleted_key_is_split() {
+    let mut partition = Partition::new();
+    partition.append_compressed((0..500).map(Put), Compression::Zstd);
+    // As if a stronger compressor had reached this size.
+    partition.limits.batch_bytes = partition.log[0].batch.size_bytes() / 4;
+    partition.append([Delete(7)]);
+    partition.settle();
+    assert!(partition.read(&partition.manifest.files()[0]).len() > 2);
+    partition.append([Put(0), Delete(499), Put(1)]);
+    partition.settle();
+}
+
+#[test]
+fn an_erasure_leaves_no_trimmed_record_in_a_file() {
+    let mut partition = Partition::new();
+    partition.append([Put(0); 10]);
+    partition.append([Put(0); 10]);
+    // First in the tail, then in the file.
+    for log_start in [3, 15] {
+        partition.trim(Offset::new(log_start));
+        let mut pass = partition.plan_erasure().unwrap();
+        while partition.step(&mut pass) {}
+        assert!(partition.plan_erasure().is_none());
+        assert_eq!(partition.offsets(), Vec::from_iter(log_start..20));
+        assert_eq!(partition.manifest.files()[0].record_count, 20 - log_start);
+    }
+}
+
+#[test]
+fn small_files_of_a_topic_without_compaction_are_merged_at_a_bounded_cost() {
+    let mut partition = Partition::new();
+    partition.policy.dirty_ratio = f64::INFINITY;
+    partition.limits.copy_bytes = 0;
+    for _ in 0..300 {
+        // As a branch does.
+        partition.append([Put(0)]);
+        assert!(partition.run());
+        partition.merge();
+        assert!(partition.manifest.files().len() <= 24);
+    }
+    assert_eq!(partition.offsets(), Vec::from_iter(0..300));
+    let written: u64 = partition.changes.iter().filter_map(|change| Some(change.file?.record_count)).sum();
+    assert!(written <= 4 * 300, "{written} records were written");
 }
 
 #[test]
@@ -604,12 +769,16 @@ fn small_files_are_merged_but_a_large_one_is_not_rewritten_for_them() {
     partition.append((0..500).map(Put));
     partition.settle();
     let large = partition.file_names()[0];
-    for key in 1000..1012 {
-        partition.append([Put(key)]);
+    for key in 1000..1020 {
+        partition.append([Delete(key), Put(key + 100)]);
         partition.settle();
-        assert!(partition.manifest.files().len() <= 4, "{:?}", partition.manifest);
+        partition.merge();
+        assert!(partition.manifest.files().len() <= 10, "{:?}", partition.manifest);
     }
     assert_eq!(partition.file_names()[0], large);
+    // A merge keeps the times at which the deletions were compacted.
+    partition.wait(RETENTION_MS);
+    partition.settle();
 }
 
 #[test]

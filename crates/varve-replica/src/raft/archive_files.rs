@@ -9,12 +9,14 @@
 //!
 //! A file in an object store counts as present on all members. The leader has read it back before it proposed it.
 
+use super::archive_budget::Priority;
 use super::commands::wait_durable;
 use super::group::{RaftGroup, running};
 use super::membership;
 use super::messages::{Request, Response};
 use super::state_machine::MaintenanceRequests;
 use crate::ArchiveWorkError;
+use crate::compaction::PendingErasure;
 use bytes::Bytes;
 use futures::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
@@ -57,6 +59,8 @@ pub(crate) struct ArchiveWork {
     pub(super) changes: Arc<RwLock<()>>,
     /// The progress of the running pass of compaction, from 0 to 1.
     pub(crate) pass_progress: Mutex<Option<f64>>,
+    /// The deleted records that are still on the disks, as far as this replica has seen them as the leader.
+    pub(crate) pending_erasure: Mutex<Option<PendingErasure>>,
     /// When this replica has last moved a file.
     pub(crate) last_move: Mutex<Option<Instant>>,
     /// The end of the last file that could not be read for a move. The files after it have their turn first.
@@ -438,13 +442,16 @@ impl RaftGroup {
         if self.blocking.run(move || archive.link(&file)).await.unwrap_or(false) {
             return true;
         }
-        let _turn = self.peers().archive_budget().fetches.acquire().await;
+        // A file that is only offered replaces records which this replica still has.
+        let is_listed = self.applied.borrow().manifest.files_from(file.start).first() == Some(&file);
+        let priority = if is_listed { Priority::Repair } else { Priority::Background };
+        let _turn = self.peers().archive_budget().fetches(priority).acquire().await;
         let members = self.members();
         let leader = self.leader();
         let others = members.voters.into_iter().chain(members.learners).filter(|node| Some(*node) != leader);
         for node in leader.into_iter().chain(others).filter(|node| *node != self.node()) {
             let partition = self.id();
-            match self.fetch_from(node, file).await {
+            match self.fetch_from(node, file, priority).await {
                 Ok(()) => return true,
                 Err(FetchError::NotSent) => {}
                 Err(FetchError::Local(ArchiveError::Damaged(_))) => {
@@ -459,7 +466,7 @@ impl RaftGroup {
         false
     }
 
-    async fn fetch_from(&self, node: NodeId, file: FileEntry) -> Result<(), FetchError> {
+    async fn fetch_from(&self, node: NodeId, file: FileEntry, priority: Priority) -> Result<(), FetchError> {
         // The file is only created when the first bytes have arrived.
         let mut new_file = None;
         let mut position = 0;
@@ -479,25 +486,29 @@ impl RaftGroup {
             };
             new_file = self.blocking.run(write).await.map_err(FetchError::Local)?;
             position += chunk_bytes;
-            self.peers().archive_budget().spend(chunk_bytes, began).await;
+            self.peers().archive_budget().spend_with(priority, chunk_bytes, began).await;
         }
         let new_file = new_file.ok_or(FetchError::NotSent)?;
         self.blocking.run(move || new_file.finish(&file)).await.map_err(FetchError::Local)
     }
 
     /// Reads the files of the manifest, and compares each with its name. Damaged ones are fetched again.
-    pub(crate) async fn verify_archive(&self) {
+    pub(crate) async fn verify_archive(&self) -> Result<(), ArchiveError> {
         let (manifest, log_start) = self.applied_archive();
         let archive = self.log().archive();
+        let mut result = Ok(());
         for file in manifest.files_from(log_start).iter().filter(|file| archive.has(file)) {
-            // A failed read has marked the file, if it is damaged. It may also have been replaced meanwhile.
-            if self.matches_its_name(*file).await.is_ok_and(|matches| !matches) {
-                archive.mark_damaged(file, "the file does not match its checksum");
+            match self.matches_its_name(*file).await {
+                Ok(false) => archive.mark_damaged(file, "the file does not match its checksum"),
+                Err(error @ ArchiveError::File(_)) => result = Err(error),
+                // A failed read has marked the file, if it is damaged. It may also have been replaced meanwhile.
+                Ok(true) | Err(_) => {}
             }
             if !archive.has(file) {
                 self.request_archive_sync();
             }
         }
+        result
     }
 
     async fn matches_its_name(&self, file: FileEntry) -> Result<bool, ArchiveError> {

@@ -23,6 +23,8 @@ pub(crate) const BATCH_RECORDS: u64 = 8;
 /// Enough batches for three segments.
 pub(crate) const BATCHES: u64 = 24;
 const VALUE_BYTES: usize = 800;
+/// A value consists of this text, the offset of its record, and spaces.
+const VALUE_MARK: &str = "value-";
 pub(crate) const SEGMENT_BYTES: u64 = 64 * 1024;
 pub(crate) const POLICY: CompactionPolicy = CompactionPolicy {
     min_lag_ms: 0,
@@ -83,7 +85,7 @@ impl Scenario {
     }
 
     /// Appends a batch with these keys, each with whether it is deleted.
-    async fn append(&mut self, updates: Vec<(String, bool)>) {
+    pub(crate) async fn append(&mut self, updates: Vec<(String, bool)>) {
         self.pass_time(1).await;
         let mut builder = BatchBuilder::new(Compression::None);
         let sequence = Sequence::new(self.next_sequence);
@@ -91,7 +93,7 @@ impl Scenario {
         builder.producer(ProducerId::new(1), ProducerEpoch::new(0), sequence);
         for (key, is_deletion) in updates {
             let offset = Offset::new(self.model.len() as u64);
-            let value = (!is_deletion).then(|| offset.to_string());
+            let value = (!is_deletion).then(|| format!("{VALUE_MARK}{offset}"));
             let padded = value.as_ref().map(|value| format!("{value:VALUE_BYTES$}"));
             let create_time = Timestamp::new(i64::try_from(self.entropy.below(100_000)).unwrap());
             builder
@@ -219,6 +221,57 @@ impl Scenario {
         leader.alter(&PartitionSettings { log, retention });
         within(leader.apply_retention(Timestamp::new(self.cluster.start_ms))).await.unwrap();
         leader.progress().log_start_offset
+    }
+
+    /// Applies a retention by age at the time when the records before `oldest_kept` have expired.
+    async fn retain_from(&self, oldest_kept: Timestamp, age_ms: i64) -> Offset {
+        let leader = self.cluster.partition(self.cluster.leader().await);
+        let log = PartitionConfig { segment_bytes: SEGMENT_BYTES, ..PartitionConfig::default() };
+        leader.alter(&PartitionSettings { log, retention: Retention { bytes: None, age_ms: Some(age_ms) } });
+        within(leader.apply_retention(Timestamp::new(oldest_kept.get() + age_ms))).await.unwrap();
+        leader.progress().log_start_offset
+    }
+
+    /// The offsets of the records whose values are in any file of any node.
+    fn values_on_disks(&self) -> BTreeSet<u64> {
+        let mut offsets = BTreeSet::new();
+        for node in self.cluster.nodes.values() {
+            for bytes in node.disk.files().iter().filter_map(|file| node.disk.contents(file).ok()) {
+                let text = String::from_utf8_lossy(&bytes);
+                offsets.extend(
+                    text.split(VALUE_MARK)
+                        .skip(1)
+                        .filter_map(|rest| rest.split(' ').next()?.parse::<u64>().ok()),
+                );
+            }
+        }
+        offsets
+    }
+
+    /// Does the periodic work of the nodes for the time within which deleted values leave the disks: the maximum lag
+    /// twice for compaction, and five minutes for the pool. Then checks that the disks have exactly these values.
+    pub(crate) async fn assert_disks_keep_only(&mut self, expected: &[Record], compacts: bool) {
+        const STEP_MS: u64 = 250;
+        let policy =
+            CompactionPolicy { max_lag_ms: 8 * STEP_MS, dirty_ratio: 1.0, segment_ms: 60_000, ..POLICY };
+        for _ in 0..2 * policy.max_lag_ms / STEP_MS {
+            self.pass_time(STEP_MS).await;
+            let leader = self.cluster.partition(self.cluster.leader().await);
+            if compacts {
+                within(leader.compact(&policy, &limits())).await.unwrap();
+            }
+            within(leader.tidy_archive(&policy, &limits())).await.unwrap();
+        }
+        self.assert_replicas_have(expected).await;
+        for _ in 0..5 {
+            for node in self.cluster.nodes.values() {
+                (0..240).for_each(|_| node.storage.tick());
+            }
+            self.pass_time(STEP_MS).await;
+        }
+        let values = expected.iter().filter(|record| record.value.is_some());
+        let values: BTreeSet<u64> = values.map(|record| record.offset.get()).collect();
+        until("the disks have no other values", || (self.values_on_disks() == values).then_some(())).await;
     }
 }
 
@@ -468,11 +521,11 @@ async fn a_damaged_or_deleted_file_is_fetched_again() {
         until("the file that a reader found damaged is repaired", is_repaired).await;
 
         node.disk.flip(&file, record_position, 0x10).unwrap();
-        within(node.partition.verify_archive()).await;
+        within(node.partition.verify_archive()).await.unwrap();
         until("the file that failed its verification is repaired", is_repaired).await;
 
         node.disk.remove_file(&file).unwrap();
-        within(node.partition.verify_archive()).await;
+        within(node.partition.verify_archive()).await.unwrap();
         until("the deleted file is back", is_repaired).await;
         assert!(
             node.partition.damage().is_none() && node.partition.is_voter() && !node.partition.has_stopped()
@@ -617,8 +670,9 @@ async fn retention_by_age_deletes_records_of_both_parts() {
     let oldest_kept = expected[expected.len() / 2].append_time;
     scenario.write(2).await;
     expected.extend(from_offset(&scenario.model, archive_end));
-    let age_ms = Some(scenario.cluster.start_ms - oldest_kept.get());
-    scenario.retain(Retention { bytes: None, age_ms }).await;
+    let start = scenario.retain_from(oldest_kept, 10_000).await;
+    assert!(from_offset(&expected, start)[0].append_time < oldest_kept, "a trim inside a file can wait");
+    scenario.retain_from(oldest_kept, 0).await;
     expected.retain(|record| record.append_time >= oldest_kept);
     scenario.assert_replicas_have(&expected).await;
 
@@ -695,11 +749,46 @@ async fn deletions_expire_after_their_retention() {
     assert_eq!(compact(&scenario).await, None);
 
     // Retention allows for ten seconds of difference between the clocks.
-    scenario.pass_time(12_000).await;
+    scenario.pass_time(12_000 + policy.delete_retention_ms).await;
     retry("the leader has heard the new time of the others", async || compact(&scenario).await).await;
     let mut expected = scenario.newest();
     expected.retain(|record| record.value.is_some() || record.key == "last");
     assert!(expected.len() < scenario.newest().len());
     scenario.assert_replicas_have(&expected).await;
     assert_eq!(compact(&scenario).await, None, "the last record remains, and causes no further pass");
+}
+
+#[tokio::test(start_paused = true)]
+async fn trimmed_values_leave_all_files_of_all_replicas() {
+    let mut scenario = Scenario::new(7).await;
+    scenario.write(2 * BATCHES).await;
+    let end = scenario.end().get();
+    // Each inside a batch: of a complete segment, of the file that has replaced it, and of the active segment.
+    for (node, start) in [(1, 3), (2, 2 * BATCH_RECORDS + 3), (3, end + 3)] {
+        scenario.write(1).await;
+        let leader = scenario.cluster.partition(scenario.cluster.leader().await);
+        let start = within(leader.trim(Offset::new(start))).await.unwrap();
+        scenario.write(1).await;
+        scenario.cluster.restart(NodeId::new(node)).await;
+        scenario.assert_disks_keep_only(&from_offset(&scenario.model, start), false).await;
+    }
+    let leader = scenario.cluster.partition(scenario.cluster.leader().await);
+    let policy = CompactionPolicy { max_lag_ms: 0, ..POLICY };
+    assert_eq!(within(leader.tidy_archive(&policy, &limits())).await.unwrap(), None, "the work has ended");
+}
+
+#[tokio::test(start_paused = true)]
+async fn compacted_values_leave_all_files_of_all_replicas() {
+    let mut scenario = Scenario::new(8).await;
+    scenario.write(4).await;
+    scenario.pass_time(POLICY.segment_ms).await;
+    let clean = scenario.newest();
+    let clean_end = scenario.end();
+    // The pass leaves this record, which keeps the segment with all others.
+    scenario.append(vec![("young".to_owned(), false)]).await;
+    scenario.compact_until(clean_end).await;
+    scenario.assert_disks_keep_only(&[clean, from_offset(&scenario.model, clean_end)].concat(), false).await;
+
+    scenario.write(4).await;
+    scenario.assert_disks_keep_only(&scenario.newest(), true).await;
 }

@@ -391,6 +391,22 @@ async fn a_mark_pauses_compaction_and_ends_with_its_leader() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_small_files_of_branches_are_merged_and_keep_no_trimmed_values() {
+    let mut scenario = Scenario::new(1).await;
+    let records = |count| vec![("key".to_owned(), false); count];
+    scenario.append(records(2)).await;
+    let start = within(scenario.leader().await.trim(Offset::new(1))).await.unwrap();
+    for _ in 0..12 {
+        scenario.append(records(1)).await;
+        scenario.archive(None).await;
+    }
+    assert_eq!(scenario.leader().await.status().archive.files, 12);
+    scenario.pass_time(BRANCH_PAUSE_MS).await;
+    scenario.assert_disks_keep_only(&from_offset(&scenario.model, start), false).await;
+    assert!(scenario.leader().await.status().archive.files <= 2);
+}
+
+#[tokio::test(start_paused = true)]
 async fn searches_continue_from_file_to_file_in_the_store() {
     let buckets = Buckets::new();
     let mut scenario = buckets.scenario().await;
