@@ -15,6 +15,7 @@ use varve_storage::Storage;
 use crate::backup::maintain_copy_leases;
 use crate::cluster::{ClusterClient, ClusterView, ServerList};
 use crate::cpu_pool::CpuPool;
+use crate::failing_work::FailingWork;
 use crate::forward::Forwarder;
 use crate::groups::{GroupMetrics, PatternCache, Shard, ShardContext, measure_groups};
 use crate::health::NodeHealth;
@@ -74,6 +75,7 @@ pub struct Broker {
     /// The longest timeout that a producer may choose for its transactions.
     pub transaction_timeout_max: Duration,
     pub(crate) authorizer: Option<Authorizer>,
+    pub(crate) failing_work: FailingWork,
     pub(crate) groups: Coordinator<Shard>,
     pub(crate) group_patterns: PatternCache,
     pub(crate) transactions: Coordinator<TransactionShard>,
@@ -159,23 +161,26 @@ impl Broker {
         let managing =
             replicas::manage_memberships(view.clone(), topics.clone(), forwarder.clone(), changes.clone());
         tasks.spawn(managing.boxed());
+        let failing_work = FailingWork::default();
+        let every = config.retention_interval;
         tasks.spawn(
-            replicas::apply_retention(topics.clone(), peers.clone(), config.retention_interval).boxed(),
+            replicas::apply_retention(topics.clone(), peers.clone(), every, failing_work.clone()).boxed(),
         );
         let compaction = CompactionCounters::default();
         let compacting = replicas::compact_partitions(
             view.this(),
             topics.clone(),
             config.compaction_limits,
-            config.retention_interval,
+            every,
             compaction.clone(),
+            failing_work.clone(),
         );
         tasks.spawn(compacting.boxed());
         let moving =
-            replicas::move_files(view.clone(), topics.clone(), stores.clone(), config.retention_interval);
+            replicas::move_files(view.clone(), topics.clone(), stores.clone(), every, failing_work.clone());
         tasks.spawn(moving.boxed());
         tasks.spawn(probe_store(view.clone(), stores.clone()).boxed());
-        tasks.spawn(replicas::verify_archives(topics.clone()).boxed());
+        tasks.spawn(replicas::verify_archives(topics.clone(), failing_work.clone()).boxed());
         tasks.spawn(replicas::run_initial_syncs(topics.clone(), changes.clone()).boxed());
         tasks.spawn(health.clone().run(view.clone(), topics.clone(), changes).boxed());
         tasks.spawn(replicas::track_readiness(health, view.clone(), topics.clone()).boxed());
@@ -220,6 +225,7 @@ impl Broker {
             transactions,
             ended_transactions: Arc::default(),
             authorizer: config.authorizer,
+            failing_work,
             group_patterns: PatternCache::default(),
             peers,
             forwarder,

@@ -76,6 +76,8 @@ pub struct NodeReport {
     pub late_transactions: Vec<String>,
     /// Its problems with object stores, in words that can follow its name.
     pub store_problems: Vec<String>,
+    /// Its background work that keeps failing, in words that can follow its name.
+    pub failing_work: Vec<String>,
     /// Bytes in the cluster's store, of the partitions that it leads.
     pub remote_bytes: u64,
     /// Bytes that are not copied from their backup yet, of the partitions that it leads.
@@ -149,6 +151,7 @@ impl Broker {
         warnings.extend(reports.iter().flat_map(|report| &report.shards).filter_map(filled_share));
         warnings.extend(reports.iter().flat_map(|report| store_problems(&state, report)));
         warnings.extend(reports.iter().flat_map(|report| report.late_transactions.clone()));
+        warnings.retain(|warning| !problems.contains(warning));
         warnings.truncate(LISTED_MAX);
         ClusterHealth { summary, controller_leader, reports, problems, warnings }
     }
@@ -234,7 +237,8 @@ impl Broker {
             shards: self.shard_usage(),
             blocked_transactions,
             late_transactions,
-            store_problems: self.stores.problems(),
+            store_problems: [self.stores.problems(), self.failing_work.failed_moves()].concat(),
+            failing_work: self.failing_work.problems(),
             remote_bytes: self.topics.sum_of_led(|archive| archive.remote_bytes),
             restoring_bytes: self.topics.sum_of_led(|archive| archive.restoring_bytes),
         }
@@ -324,6 +328,10 @@ impl HealthInput<'_> {
         problems.extend(self.lagging());
         problems.extend(self.reports.iter().flat_map(|report| report.blocked_transactions.clone()));
         problems.extend(filled_shards(self.reports, 100..));
+        for report in self.reports {
+            let server = self.server(report.node);
+            problems.extend(report.failing_work.iter().map(|problem| format!("{server} {problem}")));
+        }
         problems
     }
 
@@ -509,6 +517,7 @@ mod tests {
             blocked_transactions: Vec::new(),
             late_transactions: Vec::new(),
             store_problems: Vec::new(),
+            failing_work: vec!["cannot compact topic a partition 0: reason".to_owned()],
             remote_bytes: 0,
             restoring_bytes: 0,
         };
@@ -530,6 +539,7 @@ mod tests {
             "partition 7 has no leader at present",
             "300 partitions have fewer live replicas than they should: partition 0, partition 1, partition 2, partition 3, partition 4, 295 others",
             "2 replicas lack records: topic a partition 0 on server 2 (), topic a partition 0 on server 3 ()",
+            "server 1 () cannot compact topic a partition 0: reason",
         ];
         assert_eq!(input.problems(Some(first)), expected);
     }

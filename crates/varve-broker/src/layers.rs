@@ -8,7 +8,17 @@ use regex::Regex;
 
 /// The layers, from the bottom. A module may only use those that are listed before it, except in its tests.
 const LAYERS: [&[&str]; 7] = [
-    &["limits", "shutdown", "metrics", "error", "access", "memory_budget", "cpu_pool", "stores"],
+    &[
+        "limits",
+        "shutdown",
+        "metrics",
+        "error",
+        "access",
+        "memory_budget",
+        "cpu_pool",
+        "failing_work",
+        "stores",
+    ],
     &["cluster", "users"],
     &["local_topics", "forward", "health", "replicas"],
     &["topics", "route", "produce", "fetch", "admin"],

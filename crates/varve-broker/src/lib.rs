@@ -16,6 +16,7 @@ pub mod cluster;
 mod cluster_health;
 mod cpu_pool;
 pub mod error;
+mod failing_work;
 pub mod fetch;
 mod forward;
 pub mod groups;

@@ -19,7 +19,6 @@ use varve_controller::ClusterStore;
 use varve_env::store::{Object, ObjectStore, StoreError, StoreErrorKind, StoreUrl, Stores};
 use varve_env::telemetry::{Counter, KeyValue, Telemetry, catalogue};
 use varve_replica::{FileName, FileStores};
-use varve_types::PartitionId;
 
 /// The start of a JSON object in a store, with the version of the format. The checksum and the content follow.
 const JSON_START: &str = r#"{"version":1,"sha256":""#;
@@ -127,8 +126,6 @@ struct StoreHealth {
     probe: Option<Result<(), StoreError>>,
     /// The last read of records that failed.
     failed_read: Option<(Instant, StoreError)>,
-    /// The partitions whose last move of a file failed, with descriptions.
-    failed_moves: BTreeMap<PartitionId, String>,
     /// The tasks whose last round failed, with descriptions.
     failed_tasks: BTreeMap<StoreTask, String>,
 }
@@ -217,14 +214,6 @@ impl NodeStores {
         self.health().probe = probe;
     }
 
-    /// Notes why a partition cannot move a file, or that it has no such problem any more.
-    pub(crate) fn set_failed_move(&self, partition: PartitionId, description: Option<String>) {
-        match description {
-            Some(description) => self.health().failed_moves.insert(partition, description),
-            None => self.health().failed_moves.remove(&partition),
-        };
-    }
-
     /// Notes why the last round of a task has failed, or that it has not. Logs a problem when it is new.
     pub(crate) fn set_failed_task(&self, task: StoreTask, description: Option<String>) {
         let mut health = self.health();
@@ -248,11 +237,6 @@ impl NodeStores {
             problems.push(format!("could not read records from a store: {error}"));
         }
         problems.extend(health.failed_tasks.values().cloned());
-        let mut failed_moves = health.failed_moves.values();
-        problems.extend(failed_moves.next().cloned());
-        if let others @ 1.. = failed_moves.len() {
-            problems.push(format!("cannot move the records of {others} more of its partitions: see its log"));
-        }
         problems
     }
 

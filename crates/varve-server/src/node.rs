@@ -251,6 +251,12 @@ impl Node {
         }
     }
 
+    /// The value of the metric `varve.compaction.processed`, for the simulation.
+    #[must_use]
+    pub fn compaction_bytes_processed(&self) -> u64 {
+        self.broker.compaction.bytes_processed()
+    }
+
     /// Returns when the node cannot continue. The process should then report the error, end at once, and be started
     /// again.
     pub fn failed(&self) -> impl Future<Output = FatalError> + Send + use<> {

@@ -91,4 +91,16 @@ impl LocalTopics {
         }
         open
     }
+
+    /// The ids of the open replicas. Unlike the replicas, they keep no closed one in memory during long work.
+    pub(crate) fn open_ids(&self) -> Vec<PartitionId> {
+        self.open_replicas().into_iter().map(|(target, _)| target.id()).collect()
+    }
+
+    /// A partition with its replica, if that is open.
+    pub(crate) fn open_replica(&self, id: PartitionId) -> Option<(TopicPartition, Partition)> {
+        let target = self.partition(id)?;
+        let Replica::Open(replica) = target.replica().clone() else { return None };
+        Some((target, replica))
+    }
 }

@@ -1,25 +1,23 @@
-//! Background work on archives: compaction of the partitions that this node leads, and verification of the files of all
-//! its replicas.
+//! Background work on archives: compaction and tidying of the partitions that this node leads, and verification of the
+//! files of all its replicas.
 //!
-//! This module only decides what runs when. [`Partition::compact`] decides whether a pass is due, and runs it.
+//! This module only decides what runs when. [`Partition::compact`] and [`Partition::tidy_archive`] decide whether a pass
+//! is due, and run it.
 
 use std::cmp::Reverse;
 use std::time::Duration;
 
 use futures::FutureExt;
-use tokio::time::{MissedTickBehavior, interval, sleep};
-use varve_env::LogLimiter;
-use varve_replica::{CompactionLimits, Partition};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
+use varve_replica::{ArchiveWorkError, Compacted, CompactionLimits, Partition};
 use varve_types::{NodeId, PartitionId};
 
-use crate::local_topics::{LocalTopics, PublishedTopics, Replica, Topic, TopicPartition};
+use crate::failing_work::{Backoff, FailingWork, Work};
+use crate::local_topics::{LocalTopics, PublishedTopics, TopicPartition};
 use crate::metrics::{CompactionCounters, PassResult};
 
-/// Longest time between two searches for partitions that are due for compaction.
+/// Longest time between two searches for partitions that are due for a pass.
 const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(15);
-
-/// Shortest time between two log messages about failed passes.
-const FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Time from the start of the node to the first verification, which must not compete with catching up.
 const FIRST_VERIFICATION_DELAY: Duration = Duration::from_secs(3600);
@@ -27,7 +25,10 @@ const FIRST_VERIFICATION_DELAY: Duration = Duration::from_secs(3600);
 /// Time from the end of one verification to the start of the next.
 const VERIFICATION_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
-/// Compacts the partitions that the node `this` leads. Never returns.
+/// Shortest time after which a verification that has failed is repeated.
+const VERIFICATION_RETRY_INTERVAL: Duration = Duration::from_secs(15 * 60);
+
+/// Compacts and tidies the partitions that the node `this` leads. Never returns.
 ///
 /// One pass runs at a time, so that `limits` hold for the whole node. Each round starts with the partition that has the
 /// most uncompacted bytes, and gives each partition one pass, so that a busy partition cannot starve the others.
@@ -37,116 +38,138 @@ pub(crate) async fn compact_partitions(
     limits: CompactionLimits,
     every: Duration,
     counters: CompactionCounters,
+    failing: FailingWork,
 ) {
-    let mut published = topics.follow();
-    let mut rounds = interval(every.min(CHECK_INTERVAL_MAX));
+    let every = every.min(CHECK_INTERVAL_MAX);
+    let compaction = failing.backoff(Work::Compaction, every);
+    let tidying = failing.backoff(Work::Tidying, every);
+    let mut rounds = interval(every);
     rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut failures = LogLimiter::with_interval(FAILURE_LOG_INTERVAL);
-    let has_compacted_topic =
-        |published: &PublishedTopics| published.topics.values().any(|topic| topic.settings.compacts());
-    // No timer runs on a node without such topics.
-    while published.wait_for(has_compacted_topic).await.is_ok() {
+    loop {
         rounds.tick().await;
-        for id in led_by_dirty_bytes(this, &topics) {
+        for id in compaction.round(compacted_by_dirty_bytes(this, &topics)) {
             // A round can take long: the topic may have been changed or deleted since its start.
-            if let Some(target) = topics.partition(id)
+            if let Some((target, replica)) = topics.open_replica(id)
                 && target.topic.settings.compacts()
-                && let Replica::Open(replica) = target.replica()
-                && let Some(result) = run_pass(&topics, &target, replica, &limits, &mut failures).await
             {
-                counters.count(result);
+                let outcome = compact(&topics, &target, &replica, &limits).await;
+                note_outcome("compact", &target, outcome, &compaction, &counters);
+            }
+        }
+        let ids = led(this, &topics).map(|(target, _)| target.id()).collect();
+        for id in tidying.round(ids) {
+            if let Some((target, replica)) = topics.open_replica(id) {
+                let outcome = replica.tidy_archive(&target.topic.settings.compaction, &limits).await;
+                note_outcome(
+                    "merge the files or erase the deleted records of",
+                    &target,
+                    outcome,
+                    &tidying,
+                    &counters,
+                );
             }
         }
     }
-    std::future::pending().await
 }
 
-/// The partitions of compacted topics that the node `this` leads, those with the most uncompacted bytes first.
-fn led_by_dirty_bytes(this: NodeId, topics: &LocalTopics) -> Vec<PartitionId> {
-    let mut led = Vec::new();
-    let all = topics.all();
-    let compacted = all.values().filter(|topic| topic.settings.compacts() && !topic.definition.is_incomplete);
-    for target in compacted.flat_map(Topic::partitions) {
-        if let Replica::Open(replica) = target.replica()
-            && replica.progress().leader == Some(this)
-        {
-            led.push((Reverse(replica.status().archive.dirty_bytes), target.id()));
-        }
-    }
-    led.sort_unstable();
-    led.into_iter().map(|(_, id)| id).collect()
+/// The partitions of complete topics that the node `this` leads.
+fn led(this: NodeId, topics: &LocalTopics) -> impl Iterator<Item = (TopicPartition, Partition)> {
+    topics.open_replicas().into_iter().filter(move |(target, replica)| {
+        !target.topic.definition.is_incomplete && replica.progress().leader == Some(this)
+    })
 }
 
-/// Runs one pass over a partition. Returns `None` if none is due.
-async fn run_pass(
+/// Those of compacted topics, the one with the most uncompacted bytes first.
+fn compacted_by_dirty_bytes(this: NodeId, topics: &LocalTopics) -> Vec<PartitionId> {
+    let mut compacted: Vec<_> =
+        led(this, topics).filter(|(target, _)| target.topic.settings.compacts()).collect();
+    compacted.sort_by_cached_key(|(_, replica)| Reverse(replica.status().archive.dirty_bytes));
+    compacted.into_iter().map(|(target, _)| target.id()).collect()
+}
+
+/// Runs one pass of compaction over a partition. Returns `None` if none is due.
+async fn compact(
     topics: &LocalTopics,
     target: &TopicPartition,
     replica: &Partition,
     limits: &CompactionLimits,
-    failures: &mut LogLimiter,
-) -> Option<PassResult> {
-    let topic = &target.topic.name;
-    let partition = target.partition;
+) -> Result<Option<Compacted>, ArchiveWorkError> {
     let policy = target.topic.settings.compaction;
     // A pass must not continue to remove records that the new settings of its topic keep.
     let has_other_settings = |published: &PublishedTopics| {
-        let settings = published.topics.get(topic).map(|topic| topic.settings);
+        let settings = published.topics.get(&target.topic.name).map(|topic| topic.settings);
         settings.is_none_or(|settings| !settings.compacts() || settings.compaction != policy)
     };
     let mut published = topics.follow();
-    let outcome = tokio::select! {
+    tokio::select! {
         biased;
-        () = published.wait_for(has_other_settings).map(drop) => return Some(PassResult::Interrupted),
-        outcome = replica.compact(&policy, limits) => outcome.transpose()?,
-    };
-    Some(match outcome {
-        Ok(compacted) => {
-            let bytes_processed = compacted.bytes_processed;
-            let archive_bytes = compacted.archive_bytes;
-            tracing::debug!(%topic, partition, bytes_processed, archive_bytes, "compacted a partition");
-            PassResult::Completed { bytes_processed }
+        () = published.wait_for(has_other_settings).map(drop) => Err(ArchiveWorkError::Interrupted),
+        outcome = replica.compact(&policy, limits) => outcome,
+    }
+}
+
+/// Counts and reports the outcome of a pass. `action` is what the pass should do to the partition.
+fn note_outcome(
+    action: &str,
+    target: &TopicPartition,
+    outcome: Result<Option<Compacted>, ArchiveWorkError>,
+    backoff: &Backoff,
+    counters: &CompactionCounters,
+) {
+    let topic = &target.topic.name;
+    let partition = target.partition;
+    match outcome {
+        Ok(None) => backoff.succeeded(target.id()),
+        Ok(Some(Compacted { bytes_processed, archive_bytes })) => {
+            tracing::debug!(%topic, partition, action, bytes_processed, archive_bytes, "completed a pass");
+            backoff.succeeded(target.id());
+            counters.count(PassResult::Completed { bytes_processed });
         }
         Err(error) if error.is_interruption() => {
-            tracing::debug!(%topic, partition, %error, "the compaction of a partition was interrupted");
-            PassResult::Interrupted
+            tracing::debug!(%topic, partition, action, %error, "a pass was interrupted");
+            counters.count(PassResult::Interrupted);
         }
         Err(error) => {
-            if let Some(skipped) = failures.record() {
-                tracing::warn!(%topic, partition, %error, skipped, "cannot compact a partition");
-            }
-            PassResult::Failed
+            backoff.failed(target.id(), format!("cannot {action} {target}: {error}"));
+            counters.count(PassResult::Failed);
         }
-    })
+    }
 }
 
 /// Verifies the archive files of all replicas daily, so that damage is repaired while other replicas are intact. This
 /// includes topics whose compaction was switched off. Never returns.
-pub(crate) async fn verify_archives(topics: LocalTopics) {
-    sleep(FIRST_VERIFICATION_DELAY).await;
+pub(crate) async fn verify_archives(topics: LocalTopics, failing: FailingWork) {
+    let backoff = failing.backoff(Work::Verification, VERIFICATION_RETRY_INTERVAL);
+    let mut all_due_at = Instant::now() + FIRST_VERIFICATION_DELAY;
     loop {
-        // Only the ids are kept, so that a long round does not keep closed replicas in memory.
-        let ids: Vec<PartitionId> =
-            topics.open_replicas().into_iter().map(|(target, _)| target.id()).collect();
-        for id in ids {
-            if let Some(target) = topics.partition(id)
-                && let Replica::Open(replica) = target.replica()
-                && replica.status().archive.files > 0
-            {
-                replica.verify_archive().await;
+        sleep(VERIFICATION_RETRY_INTERVAL).await;
+        let are_all_due = Instant::now() >= all_due_at;
+        for id in backoff.round(if are_all_due { topics.open_ids() } else { backoff.failed_partitions() }) {
+            let Some((target, replica)) = topics.open_replica(id) else {
+                backoff.succeeded(id);
+                continue;
+            };
+            match replica.verify_archive().await {
+                Ok(()) => backoff.succeeded(id),
+                Err(error) => backoff.failed(id, format!("cannot verify the archive of {target}: {error}")),
             }
         }
-        sleep(VERIFICATION_INTERVAL).await;
+        if are_all_due {
+            all_due_at = Instant::now() + VERIFICATION_INTERVAL;
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use varve_controller::{CleanupPolicy, DirtyRatio, TopicSettings};
+    use varve_env::disk::Disk;
     use varve_replica::{Acks, Produce};
     use varve_types::{BatchBuilder, Compression, Offset, Timestamp, TopicName};
 
     use super::*;
     use crate::Broker;
+    use crate::local_topics::Replica;
     use crate::test_cluster::{TestCluster, anyone, produce, until, within};
     use crate::topics::NewTopic;
 
@@ -190,6 +213,7 @@ mod tests {
             CompactionLimits::default(),
             Duration::from_millis(10),
             broker.compaction.clone(),
+            FailingWork::default(),
         );
         let compacted = async || (is_compacted() && broker.compaction.completed() > 0).then_some(());
         tokio::select! {
@@ -198,5 +222,45 @@ mod tests {
         }
         assert_eq!(clean_end(&plain), Offset::default());
         assert!(broker.compaction.bytes_processed() > 0);
+    }
+
+    #[tokio::test]
+    async fn compaction_that_keeps_failing_is_reported_until_its_cause_is_removed() {
+        let cluster = TestCluster::start(1).await;
+        let broker = cluster.any();
+        let disk = &cluster.disks[&broker.view.this()];
+        let replica = |target: &TopicPartition| broker.topics.local.open_replica(target.id()).unwrap().1;
+        let until_compacted = async |target: &TopicPartition| {
+            let is_compacted = || replica(target).status().archive.clean_end == Offset::new(10);
+            until("the topic is compacted", async || is_compacted().then_some(())).await;
+        };
+        let scenario = async {
+            let broken = fill(broker, "broken", CleanupPolicy::Compact, 1).await;
+            until_compacted(&broken).await;
+            let mut files = disk.files();
+            files.retain(|file| file.extension().is_some_and(|extension| extension == "archive"));
+            // The replica may be deleting a replaced file at the same time.
+            files.iter().for_each(|file| drop(disk.remove_file(file)));
+            within(replica(&broken).verify_archive()).await.unwrap();
+            let problem =
+                until("it is reported", async || broker.node_report().await.failing_work.pop()).await;
+            assert!(problem.starts_with("cannot compact topic broken partition 0: "), "{problem}");
+
+            until_compacted(&fill(broker, "other", CleanupPolicy::Compact, 1).await).await;
+            within(replica(&broken).trim(Offset::new(10))).await.unwrap();
+            until("it has ended", async || broker.failing_work.problems().is_empty().then_some(())).await;
+        };
+        let compaction = compact_partitions(
+            broker.view.this(),
+            broker.topics.local.clone(),
+            CompactionLimits::default(),
+            Duration::from_millis(10),
+            broker.compaction.clone(),
+            broker.failing_work.clone(),
+        );
+        tokio::select! {
+            () = compaction => panic!("compaction has ended"),
+            () = scenario => {}
+        }
     }
 }

@@ -4,7 +4,7 @@
 //! - `membership`: on a partition's leader, changes the members of its Raft group to match the metadata.
 //! - `readiness`: runs the initial sync of each replica, and keeps the node unready until then after a start.
 //! - `retention`, `lag`: trims old records; measures followers.
-//! - `compaction`: schedules the compaction of partitions, and the verification of their archives.
+//! - `compaction`: schedules the compaction and tidying of partitions, and the verification of their archives.
 //! - `moves`: schedules the moves of files to the cluster's store, and out of backups.
 
 mod compaction;

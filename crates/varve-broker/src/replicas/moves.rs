@@ -3,40 +3,42 @@
 //!
 //! This module only decides what runs when. [`Partition::move_file`] decides whether a file is due, and moves it.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::FutureExt;
-use tokio::time::{Instant, sleep};
-use varve_env::LogLimiter;
+use tokio::time::sleep;
 use varve_replica::{ArchiveWorkError, Partition, PlacePolicy};
 use varve_types::PartitionId;
 
 use crate::cluster::ClusterView;
+use crate::failing_work::{Backoff, FailingWork, Work};
 use crate::local_topics::{LocalTopics, PublishedTopics, Replica, Topic, TopicMap, TopicPartition};
 use crate::stores::NodeStores;
 
 /// Longest time between two searches for files that are due.
 const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(15);
 
-/// The longest pause after a failure, in intervals between two searches. The pause doubles up to this.
-const PAUSE_INTERVALS_MAX: u32 = 8;
-
-/// Shortest time between two log messages about failed moves.
-const FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(60);
-
 /// Moves one file at a time in each [`Lane`]. Never returns.
-pub(crate) async fn move_files(view: ClusterView, topics: LocalTopics, stores: NodeStores, every: Duration) {
-    let mover = |lane| Mover {
+pub(crate) async fn move_files(
+    view: ClusterView,
+    topics: LocalTopics,
+    stores: NodeStores,
+    every: Duration,
+    failing: FailingWork,
+) {
+    let every = every.min(CHECK_INTERVAL_MAX);
+    let mover = |lane, work| Mover {
         lane,
         view: &view,
         topics: &topics,
         stores: &stores,
-        every: every.min(CHECK_INTERVAL_MAX),
-        retries: BTreeMap::new(),
-        failures: LogLimiter::with_interval(FAILURE_LOG_INTERVAL),
+        every,
+        backoff: failing.backoff(work, every),
     };
-    tokio::join!(mover(Lane::ClusterStore).run(), mover(Lane::Disks).run());
+    tokio::join!(
+        mover(Lane::ClusterStore, Work::StoreMoves).run(),
+        mover(Lane::Disks, Work::DiskMoves).run()
+    );
 }
 
 /// A request to a dead store takes a minute. With separate lanes, the cluster's store cannot delay a restore.
@@ -54,18 +56,11 @@ struct Mover<'a> {
     topics: &'a LocalTopics,
     stores: &'a NodeStores,
     every: Duration,
-    /// The partitions whose last move has failed.
-    retries: BTreeMap<PartitionId, Retry>,
-    failures: LogLimiter,
-}
-
-struct Retry {
-    at: Instant,
-    pause: Duration,
+    backoff: Backoff,
 }
 
 impl Mover<'_> {
-    async fn run(mut self) {
+    async fn run(self) {
         let mut published = self.topics.follow();
         let view = self.view;
         let has_such_topic = |published: &PublishedTopics| {
@@ -77,14 +72,16 @@ impl Mover<'_> {
             while self.round().await {}
             sleep(self.every).await;
             // No timer runs on a node without such topics.
-            if self.retries.is_empty() && published.wait_for(has_such_topic).await.is_err() {
+            if self.backoff.failed_partitions().is_empty()
+                && published.wait_for(has_such_topic).await.is_err()
+            {
                 return std::future::pending().await;
             }
         }
     }
 
     /// Gives each partition one move, so that a large one cannot starve the others. Returns whether a file has moved.
-    async fn round(&mut self) -> bool {
+    async fn round(&self) -> bool {
         let has_store = self.view.state().store().is_some();
         let all = self.topics.all();
         let topics = all.values().filter(|topic| may_move_files(topic, has_store));
@@ -98,14 +95,13 @@ impl Mover<'_> {
             }));
         }
         drop(all);
-        ids.extend(self.retries.keys());
         ids.sort_unstable();
         ids.dedup();
+        ids.retain(|id| self.led_in_lane(*id).is_some());
         let mut has_moved = false;
-        for id in ids {
-            match self.led_in_lane(id) {
-                Some((target, replica)) => has_moved |= self.move_if_due(&target, &replica).await,
-                None => self.forget_failure(id),
+        for id in self.backoff.round(ids) {
+            if let Some((target, replica)) = self.led_in_lane(id) {
+                has_moved |= self.move_if_due(&target, &replica).await;
             }
         }
         has_moved
@@ -113,8 +109,7 @@ impl Mover<'_> {
 
     /// A partition with its replica, if this node leads it and it belongs to this lane.
     fn led_in_lane(&self, id: PartitionId) -> Option<(TopicPartition, Partition)> {
-        let target = self.topics.partition(id)?;
-        let Replica::Open(replica) = target.replica().clone() else { return None };
+        let (target, replica) = self.topics.open_replica(id)?;
         if replica.progress().leader != Some(self.view.this()) {
             return None;
         }
@@ -129,13 +124,13 @@ impl Mover<'_> {
     }
 
     /// Returns whether a file has moved.
-    async fn move_if_due(&mut self, target: &TopicPartition, replica: &Partition) -> bool {
+    async fn move_if_due(&self, target: &TopicPartition, replica: &Partition) -> bool {
         let settings = target.topic.settings;
         let policy = settings.place_policy();
         // No file is built for a store that is down.
         let lacks_store =
             settings.remote_storage && self.stores.is_up() == Some(false) && !replica.has_many_aborts();
-        if lacks_store || self.retries.get(&target.id()).is_some_and(|retry| Instant::now() < retry.at) {
+        if lacks_store {
             return false;
         }
         let has_other_settings = |published: &PublishedTopics| {
@@ -149,7 +144,7 @@ impl Mover<'_> {
         };
         match moved {
             Ok(size_bytes) => {
-                self.forget_failure(target.id());
+                self.backoff.succeeded(target.id());
                 size_bytes.is_some()
             }
             Err(ArchiveWorkError::NotLeader { .. }) => false,
@@ -161,11 +156,7 @@ impl Mover<'_> {
         }
     }
 
-    fn note_failure(&mut self, target: &TopicPartition, error: &ArchiveWorkError) {
-        let before = self.retries.get(&target.id());
-        let pause =
-            before.map_or(self.every, |retry| (retry.pause * 2).min(self.every * PAUSE_INTERVALS_MAX));
-        self.retries.insert(target.id(), Retry { at: Instant::now() + pause, pause });
+    fn note_failure(&self, target: &TopicPartition, error: &ArchiveWorkError) {
         let description = match self.lane {
             Lane::ClusterStore => format!("cannot move the records of {target}: {error}"),
             Lane::Disks if target.topic.definition.backup_store().is_none() => {
@@ -173,16 +164,7 @@ impl Mover<'_> {
             }
             Lane::Disks => format!("cannot copy the records of {target} from their backup: {error}"),
         };
-        if let Some(skipped) = self.failures.record() {
-            tracing::warn!(skipped, "{description}");
-        }
-        self.stores.set_failed_move(target.id(), Some(description));
-    }
-
-    fn forget_failure(&mut self, id: PartitionId) {
-        if self.retries.remove(&id).is_some() {
-            self.stores.set_failed_move(id, None);
-        }
+        self.backoff.failed(target.id(), description);
     }
 }
 

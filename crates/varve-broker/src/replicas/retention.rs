@@ -1,5 +1,6 @@
 //! Periodic maintenance: retention, and the periodic work of storage.
 
+use std::fmt::Display;
 use std::time::Duration;
 
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
@@ -7,6 +8,7 @@ use varve_env::Env;
 use varve_replica::Peers;
 use varve_storage::Storage;
 
+use crate::failing_work::{FailingWork, Work};
 use crate::limits::{RETENTION_TRIM_TIMEOUT, STORAGE_TICK_INTERVAL};
 use crate::local_topics::LocalTopics;
 
@@ -55,30 +57,36 @@ async fn save_retention_time(env: &Env, storage: &Storage, peers: &Peers) {
 }
 
 /// Trims what the topics' retention no longer keeps. Never returns.
-pub(crate) async fn apply_retention(topics: LocalTopics, peers: Peers, every: Duration) {
+pub(crate) async fn apply_retention(
+    topics: LocalTopics,
+    peers: Peers,
+    every: Duration,
+    failing: FailingWork,
+) {
+    let backoff = failing.backoff(Work::Retention, every);
     let mut rounds = interval(every);
     rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         rounds.tick().await;
-        for (target, replica) in topics.open_replicas() {
+        for id in backoff.round(topics.open_ids()) {
+            let Some((target, replica)) = topics.open_replica(id) else { continue };
             if target.topic.definition.is_incomplete {
                 continue;
             }
-            let topic = &target.topic.name;
-            let partition = target.partition;
             let now = peers.retention_time(Duration::from_millis(target.topic.settings.retention_ms));
+            let cannot_trim =
+                |reason: &dyn Display| format!("cannot apply the retention of {target}: {reason}");
             // If followers have full disks, a trim waits for the space that trims of other partitions can free.
             match timeout(RETENTION_TRIM_TIMEOUT, replica.apply_retention(now)).await {
-                Ok(Ok(None)) => {}
+                Ok(Ok(None)) => backoff.succeeded(id),
                 Ok(Ok(Some(log_start_offset))) => {
+                    let topic = &target.topic.name;
+                    let partition = target.partition;
                     tracing::info!(%topic, partition, %log_start_offset, "retention trimmed a partition");
+                    backoff.succeeded(id);
                 }
-                Ok(Err(error)) => {
-                    tracing::warn!(%topic, partition, %error, "retention could not trim a partition");
-                }
-                Err(_) => {
-                    tracing::warn!(%topic, partition, "a trim takes long: retention continues without it");
-                }
+                Ok(Err(error)) => backoff.failed(id, cannot_trim(&error)),
+                Err(_) => backoff.failed(id, cannot_trim(&"too few replicas have stored the trim in time")),
             }
         }
     }
@@ -127,8 +135,12 @@ mod tests {
         let disk = &cluster.disks[&broker.view.this()];
         let second_end = second.status().last;
         let blocked = disk.block(OpKind::Sync);
-        let retention =
-            apply_retention(broker.topics.local.clone(), broker.peers.clone(), Duration::from_millis(10));
+        let retention = apply_retention(
+            broker.topics.local.clone(),
+            broker.peers.clone(),
+            Duration::from_millis(10),
+            FailingWork::default(),
+        );
         let trimmed = async {
             let has_trim = || second.status().last > second_end;
             until("the second trim is appended", async || has_trim().then_some(())).await;
