@@ -128,7 +128,7 @@ pub(crate) fn metadata_error(error: MetadataError) -> ApiError {
         }
         // Clients treat it like a new topic whose partitions have no leaders yet.
         MetadataError::TopicIncomplete(_) => ApiError::new(Reason::NoLeader, message),
-        MetadataError::TooManyOrigins => quota("cluster-topic-origins", message),
+        MetadataError::TooManyBackupStores => quota("cluster-backup-stores", message),
         MetadataError::NoPartition | MetadataError::FewerPartitions { .. } => invalid("partitions", message),
         MetadataError::ProducerName | MetadataError::UserName => invalid("name", message),
         MetadataError::TooManyPartitions { .. } => quota("cluster-partitions", message),

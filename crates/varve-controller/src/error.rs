@@ -30,9 +30,12 @@ pub enum MetadataError {
         "topic {0} is being restored or branched: try again. If that was interrupted, repeat it, or delete the topic"
     )]
     TopicIncomplete(String),
-    /// The origins of topics take too much space.
-    #[error("the cluster has too many restored topics and branches: delete some of them")]
-    TooManyOrigins,
+    /// The topics would come from more than [`BACKUP_STORES_MAX`](crate::BACKUP_STORES_MAX) stores.
+    #[error(
+        "the cluster has restored topics from {} different stores: delete those from one of them",
+        crate::BACKUP_STORES_MAX
+    )]
+    TooManyBackupStores,
     /// The topic would have no partition.
     #[error("a topic needs at least one partition")]
     NoPartition,

@@ -51,9 +51,9 @@ pub(crate) const SKIPPED_TERMS: u64 = 1_000;
 /// for each of 10,000 topics.
 pub(crate) const SETTINGS_WITHOUT_EFFECT_BYTES_MAX: usize = 1024 * 1024;
 
-/// Limit of the origins of all topics ([`crate::Origin`]) in a snapshot, in bytes: about 5,000 restored topics or
-/// branches with usual names.
-pub(crate) const ORIGINS_BYTES_MAX: usize = 1024 * 1024;
+/// Limit of the different stores that restored topics and their branches have come from. A snapshot has each address
+/// once, because it can have 1 KiB.
+pub const BACKUP_STORES_MAX: usize = 100;
 
 /// Limit of replicas per partition.
 pub const REPLICATION_FACTOR_MAX: u32 = 7;

@@ -17,7 +17,6 @@ use crate::{
     TopicKind, User,
 };
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use varve_types::{NodeId, PartitionId, ProducerEpoch, ProducerId};
 
@@ -26,7 +25,8 @@ use varve_types::{NodeId, PartitionId, ProducerEpoch, ProducerId};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "StoredMetadata")]
 pub struct Metadata {
-    topics: Arc<BTreeMap<Arc<str>, Arc<Topic>>>,
+    #[serde(flatten, serialize_with = "topics::serialize_topics")]
+    topics: Arc<topics::Topics>,
     /// Partition ids are never reused. 0 is the controller.
     next_partition: u64,
     /// The first id of each range that was skipped because lost commands may have assigned its ids: [`SKIPPED_IDS`].
@@ -48,7 +48,9 @@ pub struct Metadata {
 /// The stored form of the state.
 #[derive(Deserialize)]
 struct StoredMetadata {
-    topics: Arc<BTreeMap<Arc<str>, Arc<Topic>>>,
+    topics: topics::Topics,
+    #[serde(default)]
+    backup_stores: topics::BackupStores,
     next_partition: u64,
     skipped_partitions: Vec<u64>,
     producers: Arc<Producers>,
@@ -67,7 +69,7 @@ impl From<StoredMetadata> for Metadata {
     fn from(stored: StoredMetadata) -> Self {
         Self {
             placements: stored.placements.into_placements(&stored.topics),
-            topics: stored.topics,
+            topics: Arc::new(topics::join_backup_stores(stored.topics, &stored.backup_stores)),
             next_partition: stored.next_partition,
             skipped_partitions: stored.skipped_partitions,
             producers: stored.producers,

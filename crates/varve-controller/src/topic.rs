@@ -1,7 +1,6 @@
 //! Topics.
 
 use crate::TopicSettings;
-use crate::settings::json_bytes;
 use serde::{Deserialize, Serialize};
 use varve_types::{PartitionId, Timestamp};
 
@@ -57,6 +56,7 @@ pub enum Origin {
     /// A backup.
     Backup {
         /// The address of the backup's store.
+        #[serde(default, skip_serializing_if = "String::is_empty")]
         store: String,
         /// The id of the backup.
         backup: String,
@@ -66,17 +66,6 @@ pub enum Origin {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         at: Option<Timestamp>,
     },
-}
-
-impl Origin {
-    /// An upper bound of what it adds to its topic in a snapshot, in bytes.
-    pub(crate) fn size_bytes(&self) -> usize {
-        let (fields_bytes, texts) = match self {
-            Self::Branch { source, backup_store, .. } => (135, [Some(source), backup_store.as_ref(), None]),
-            Self::Backup { store, backup, topic, .. } => (95, [Some(store), Some(backup), Some(topic)]),
-        };
-        fields_bytes + texts.into_iter().flatten().map(|text| json_bytes(text)).sum::<usize>()
-    }
 }
 
 /// A topic with its partitions and settings.
@@ -130,6 +119,17 @@ impl Topic {
             Origin::Branch { backup_store, .. } => backup_store.as_deref(),
             Origin::Backup { store, .. } => Some(store),
         }
+    }
+
+    /// A copy with another [`Topic::backup_store`].
+    pub(crate) fn with_backup_store(&self, url: Option<&str>) -> Self {
+        let mut topic = self.clone();
+        match &mut topic.origin {
+            Some(Origin::Branch { backup_store, .. }) => *backup_store = url.map(str::to_owned),
+            Some(Origin::Backup { store, .. }) => *store = url.unwrap_or_default().to_owned(),
+            None => {}
+        }
+        topic
     }
 
     /// Whether it is a branch of this topic.

@@ -26,7 +26,7 @@ pub const COMMAND_BYTES_MAX: usize = 1024 * 1024;
 
 /// Maximum size of the encoded state of a [`CommandLog`](crate::CommandLog), in bytes: a snapshot is sent as one frame.
 /// A larger state gets no snapshots, and its log keeps all commands.
-pub const COMMAND_STATE_BYTES_MAX: usize = 20 * 1024 * 1024;
+pub const COMMAND_STATE_BYTES_MAX: usize = 23 * 1024 * 1024;
 
 const _: () = assert!(COMMAND_STATE_BYTES_MAX + 1024 * 1024 <= varve_net::PEER_PAYLOAD_BYTES_MAX);
 

@@ -327,7 +327,7 @@ mod tests {
         let begin = |number| Command::BeginTopic {
             topic: long(number, 249),
             origin: Origin::Backup {
-                store: "x".repeat(50_000),
+                store: format!("{:\\<1024}", number % varve_controller::BACKUP_STORES_MAX),
                 backup: long(number, 20),
                 topic: long(number, 249),
                 at: Some(Timestamp::new(i64::MIN)),
@@ -338,20 +338,10 @@ mod tests {
             settings: settings.clone(),
             alive: Vec::new(),
         };
-        let restored =
-            (1..PARTITIONS_MAX).take_while(|number| metadata.apply(&begin(*number)).is_ok()).count();
-        assert!(restored > 10, "{restored}");
-        for number in [0].into_iter().chain(restored + 1..PARTITIONS_MAX) {
-            let create = Command::CreateTopic {
-                topic: long(number, 249),
-                partitions: 1,
-                replication_factor: factor,
-                created_ms: Timestamp::new(i64::MAX),
-                settings: settings.clone(),
-                alive: Vec::new(),
-            };
-            metadata.apply(&create).unwrap();
+        for number in 0..PARTITIONS_MAX {
+            metadata.apply(&begin(number)).unwrap();
         }
+        metadata.apply(&Command::CompleteTopic { partition: PartitionId::new(1) }).unwrap();
         let name = long(0, 249);
         let without_effect = (0..).map(|number| SettingsChange {
             without_effect: BTreeMap::from([(number.to_string(), Some("\u{1}".repeat(1000)))]),

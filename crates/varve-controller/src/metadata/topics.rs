@@ -2,14 +2,53 @@
 
 use super::replicas::check_replica_count;
 use crate::limits::{
-    GROUP_SHARDS, ORIGINS_BYTES_MAX, PARTITIONS_MAX, SETTINGS_WITHOUT_EFFECT_BYTES_MAX, SHARD_REPLICAS,
+    BACKUP_STORES_MAX, GROUP_SHARDS, PARTITIONS_MAX, SETTINGS_WITHOUT_EFFECT_BYTES_MAX, SHARD_REPLICAS,
 };
 use crate::replica_placer::ReplicaPlacer;
 use crate::{
     Metadata, MetadataError, Origin, Placement, Response, SettingsChange, Topic, TopicKind, TopicSettings,
 };
+use serde::ser::{SerializeMap, Serializer};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use varve_types::{NodeId, PartitionId, Timestamp, TopicName};
+
+/// The topics by name.
+pub(super) type Topics = BTreeMap<Arc<str>, Arc<Topic>>;
+
+/// The first partitions of the topics that have a [`Topic::backup_store`], by that address.
+pub(super) type BackupStores = BTreeMap<String, Vec<PartitionId>>;
+
+/// Writes the fields `topics` and `backup_stores` of a snapshot. Thousands of restored topics can have one address of a
+/// store, which is only in the second field.
+pub(super) fn serialize_topics<S: Serializer>(topics: &Topics, serializer: S) -> Result<S::Ok, S::Error> {
+    let mut topics = topics.clone();
+    let mut stores = BackupStores::new();
+    for topic in topics.values_mut() {
+        if let Some(url) = topic.backup_store() {
+            stores.entry(url.to_owned()).or_default().extend(topic.partitions.first());
+            *topic = Arc::new(topic.with_backup_store(None));
+        }
+    }
+    let mut fields = serializer.serialize_map(None)?;
+    fields.serialize_entry("topics", &topics)?;
+    if !stores.is_empty() {
+        fields.serialize_entry("backup_stores", &stores)?;
+    }
+    fields.end()
+}
+
+/// The inverse of [`serialize_topics`].
+pub(super) fn join_backup_stores(mut topics: Topics, stores: &BackupStores) -> Topics {
+    let urls: BTreeMap<&PartitionId, &String> =
+        stores.iter().flat_map(|(url, ids)| ids.iter().map(move |id| (id, url))).collect();
+    for topic in topics.values_mut() {
+        if let Some(url) = topic.partitions.first().and_then(|id| urls.get(id)) {
+            *topic = Arc::new(topic.with_backup_store(Some(url)));
+        }
+    }
+    topics
+}
 
 impl Metadata {
     /// Creates a topic with this number of partitions. `topic` has none yet.
@@ -57,9 +96,11 @@ impl Metadata {
         {
             return Err(MetadataError::TopicNotFound(source.clone()));
         }
-        let origins = self.topics.values().filter_map(|other| other.origin.as_ref()).chain(&topic.origin);
-        if origins.map(Origin::size_bytes).sum::<usize>() > ORIGINS_BYTES_MAX {
-            return Err(MetadataError::TooManyOrigins);
+        if let Some(url) = topic.backup_store() {
+            let used = || self.topics.values().filter_map(|other| other.backup_store());
+            if !used().any(|other| other == url) && BTreeSet::from_iter(used()).len() >= BACKUP_STORES_MAX {
+                return Err(MetadataError::TooManyBackupStores);
+            }
         }
         let first = PartitionId::new(self.next_partition);
         self.create_topic(name, topic, partitions, alive)?;

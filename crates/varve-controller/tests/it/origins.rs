@@ -1,7 +1,9 @@
 //! Restored topics and branches.
 
 use crate::world::register;
-use varve_controller::{Command, Metadata, MetadataError, Origin, Response, SettingsChange, TopicSettings};
+use varve_controller::{
+    BACKUP_STORES_MAX, Command, Metadata, MetadataError, Origin, Response, SettingsChange, TopicSettings,
+};
 use varve_types::{NodeId, PartitionId, Timestamp};
 
 fn cluster() -> Metadata {
@@ -88,9 +90,30 @@ fn branch_gets_the_replicas_of_its_source() {
 }
 
 #[test]
-fn origins_are_limited() {
+fn a_snapshot_has_the_address_of_a_store_once() {
     let mut metadata = cluster();
-    let origin = backup(&"x".repeat(600_000));
-    begin(&mut metadata, "a", origin.clone()).unwrap();
-    assert_eq!(begin(&mut metadata, "b", origin), Err(MetadataError::TooManyOrigins));
+    let url = "x".repeat(1024);
+    let mut last = PartitionId::new(0);
+    for number in 0..1_000 {
+        last = begin(&mut metadata, &format!("t{number}"), backup(&url)).unwrap();
+    }
+    metadata.apply(&Command::CompleteTopic { partition: last }).unwrap();
+    let backup_store = Some(url.clone());
+    let origin = Origin::Branch { source: "t999".to_owned(), source_partition: last, at: None, backup_store };
+    begin(&mut metadata, "branch", origin).unwrap();
+    let snapshot = String::from_utf8(metadata.encode()).unwrap();
+    assert_eq!(snapshot.matches(&url).count(), 1);
+    assert_eq!(Metadata::decode(snapshot.as_bytes()).unwrap(), metadata);
+}
+
+#[test]
+fn only_the_number_of_different_stores_is_limited() {
+    let mut metadata = cluster();
+    for number in 0..BACKUP_STORES_MAX {
+        begin(&mut metadata, &format!("t{number}"), backup(&format!("s3://b/{number}"))).unwrap();
+    }
+    assert_eq!(begin(&mut metadata, "a", backup("s3://other")), Err(MetadataError::TooManyBackupStores));
+    begin(&mut metadata, "a", backup("s3://b/0")).unwrap();
+    metadata.apply(&Command::DeleteTopic { topic: "t1".to_owned() }).unwrap();
+    begin(&mut metadata, "b", backup("s3://other")).unwrap();
 }
