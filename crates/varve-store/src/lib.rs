@@ -181,6 +181,9 @@ impl ObjectStore for Store {
         let put = async move {
             let (client, path) = self.locate(Action::Write, key).await?;
             let time_max = time_for(body.len() as u64);
+            if self.url.kind() == StoreKind::Directory {
+                return self.run(Action::Write, time_max, directory::put(path, body)).await;
+            }
             self.run(Action::Write, time_max, async move { client.put(&path, body.into()).await.map(drop) })
                 .await
         };

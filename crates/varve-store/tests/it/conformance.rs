@@ -82,3 +82,14 @@ async fn a_file_in_place_of_the_directory_is_explained() {
     let error = store.put("key", Bytes::new()).await.unwrap_err();
     assert_eq!(error.kind, StoreErrorKind::Invalid, "{error}");
 }
+
+#[tokio::test]
+async fn other_users_cannot_read_a_directory() {
+    use std::os::unix::fs::PermissionsExt;
+
+    let directory = tempfile::tempdir().unwrap();
+    let url = format!("{}/store", directory.path().display()).parse().unwrap();
+    CloudStores::default().open(&url).unwrap().put("files/key", Bytes::new()).await.unwrap();
+    let mode = |path| directory.path().join(path).metadata().unwrap().permissions().mode() & 0o777;
+    assert_eq!(["store", "store/files", "store/files/key"].map(mode), [0o700, 0o700, 0o600]);
+}
