@@ -142,7 +142,7 @@ pub(crate) struct ImportedRecords {
     /// The size of their files, in bytes.
     pub(crate) size_bytes: u64,
     /// Bounds of the oldest and the newest append time; `None` without records.
-    times: Option<(Timestamp, Timestamp)>,
+    pub(crate) times: Option<(Timestamp, Timestamp)>,
 }
 
 impl ImportedRecords {
@@ -168,28 +168,24 @@ impl ImportedRecords {
 }
 
 impl Broker {
-    /// Checks that the metadata would accept all these topics, by creating them in a copy.
-    ///
-    /// # Errors
-    /// As [`TopicImport::begin`].
-    pub(crate) async fn check_imports(&self, imports: Vec<NewImport>) -> Result<(), ApiError> {
+    /// Checks whether the metadata would accept these topics, by creating them in a copy. Returns for each what
+    /// [`TopicImport::begin`] would.
+    pub(crate) async fn check_imports(&self, imports: Vec<NewImport>) -> Vec<Result<(), ApiError>> {
         let mut metadata = Metadata::clone(&self.view.state());
-        let apply_all = move || {
-            for new in imports {
-                let abort = metadata.topic(new.name.as_str()).and_then(abort_command);
-                for command in abort.into_iter().chain([new.into_command(Vec::new())]) {
-                    metadata.apply(&command)?;
+        let check = move |new: NewImport| {
+            let abort = metadata.topic(new.name.as_str()).and_then(abort_command);
+            let mut commands = abort.into_iter().chain([new.into_command(Vec::new())]);
+            commands.try_for_each(|command| metadata.apply(&command).map(drop)).map_err(|error| match error {
+                MetadataError::TopicExists(name) => {
+                    let message = format!(
+                        "topic {name} already exists: delete it, exclude it, or restore it under another name"
+                    );
+                    ApiError::new(Reason::TopicExists, message).with(meta::TOPIC, name)
                 }
-            }
-            Ok(())
+                error => metadata_error(error),
+            })
         };
-        self.env.blocking.run(apply_all).await.map_err(|error| match error {
-            MetadataError::TopicExists(name) => {
-                let message = format!("topic {name} already exists: delete it, restore only other topics, or restore it under another name");
-                ApiError::new(Reason::TopicExists, message).with(meta::TOPIC, name)
-            }
-            error => metadata_error(error),
-        })
+        self.env.blocking.run(move || imports.into_iter().map(check).collect()).await
     }
 
     /// Checks what the retention of a new topic would do to its imported records, which keep their append times. Returns

@@ -55,7 +55,7 @@ pub use status::{ArchiveStatus, FollowerState, LaggingFollower, PartitionStatus,
 pub use transfer::{BatchId, Mark, MarkId, PlacePolicy};
 pub use varve_archive::{
     ArchivedLog, CompactionLimits, CompactionPolicy, FILE_BYTES_MAX, FILES_MAX, FileEntry, FileHasher,
-    FileName, Manifest, Place, upload_of_key,
+    FileName, FileReader, FormatError, Manifest, Place, ReadAt, upload_of_key,
 };
 pub use varve_storage::{OpenTransaction, ProducerStatus};
 

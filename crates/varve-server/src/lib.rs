@@ -38,9 +38,11 @@ pub use varve_broker::{ClusterError, StoreTiming};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Reads the data directory of a stopped node, without its cluster.
+/// Reads the data directory of a stopped node, or a store with backups, without a cluster.
 pub mod offline {
+    pub use varve_broker::backup::{BackupProgress, BackupReader, BackupSummary};
     pub use varve_broker::cluster::read_metadata;
     pub use varve_controller::{Metadata, TopicSettings};
     pub use varve_replica::StoredOffsets;
+    pub use varve_store::CloudStores;
 }

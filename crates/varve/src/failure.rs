@@ -127,7 +127,8 @@ fn io_message(error: &io::Error) -> String {
     chars.next().map_or_else(String::new, |first| first.to_lowercase().chain(chars).collect())
 }
 
-fn exit_code(reason: Reason) -> Exit {
+/// The exit code for the reason of an error.
+pub(crate) fn exit_code(reason: Reason) -> Exit {
     match reason {
         Reason::Unreachable
         | Reason::ConnectionLost

@@ -6503,16 +6503,42 @@ pub struct Backup {
     /// Size of its files, including those shared with other backups, in bytes.
     #[prost(uint64, tag = "9")]
     pub size_bytes: u64,
+    /// Number of topics that it lacks because they failed. If this or the next field
+    /// is not 0, the backup is partial.
+    #[prost(uint64, tag = "10")]
+    pub failed_topics: u64,
+    /// Number of topics that it lacks because the request did not select them.
+    #[prost(uint64, tag = "11")]
+    pub excluded_topics: u64,
 }
-/// CreateBackupRequest selects a store.
+/// TopicFailure is a topic that a backup or a restore could not handle.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TopicFailure {
+    /// Name of the topic.
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    /// Stable reason, as in google.rpc.ErrorInfo.
+    #[prost(string, tag = "2")]
+    pub reason: ::prost::alloc::string::String,
+    /// Description.
+    #[prost(string, tag = "3")]
+    pub message: ::prost::alloc::string::String,
+}
+/// CreateBackupRequest selects a store and topics.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CreateBackupRequest {
     /// Address of the store.
     #[prost(string, tag = "1")]
     pub store: ::prost::alloc::string::String,
+    /// Topics; empty for all.
+    #[prost(string, repeated, tag = "2")]
+    pub topics: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Topics to leave out.
+    #[prost(string, repeated, tag = "3")]
+    pub excluded_topics: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// CreateBackupResponse contains the progress or the result.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CreateBackupResponse {
     /// Progress; absent in the last message.
     #[prost(message, optional, tag = "1")]
@@ -6522,7 +6548,7 @@ pub struct CreateBackupResponse {
     pub result: ::core::option::Option<CreatedBackup>,
 }
 /// CreatedBackup is the result of CreateBackup.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CreatedBackup {
     /// The new backup.
     #[prost(message, optional, tag = "1")]
@@ -6533,6 +6559,9 @@ pub struct CreatedBackup {
     /// Their size, in bytes.
     #[prost(uint64, tag = "3")]
     pub uploaded_bytes: u64,
+    /// The topics that the backup lacks because they failed. Always check this.
+    #[prost(message, repeated, tag = "4")]
+    pub failures: ::prost::alloc::vec::Vec<TopicFailure>,
 }
 /// ListBackupsRequest selects a store.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6672,6 +6701,16 @@ pub struct RestoreBackupRequest {
     /// empty, it only lengthens retentions.
     #[prost(uint64, optional, tag = "7")]
     pub retention_ms: ::core::option::Option<u64>,
+    /// Topics to leave out.
+    #[prost(string, repeated, tag = "8")]
+    pub excluded_topics: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Also create the users of the backup. Anybody who can write to the store can
+    /// have added one, so check them with dry_run first.
+    #[prost(bool, tag = "9")]
+    pub users: bool,
+    /// Only check the request and return its plan.
+    #[prost(bool, tag = "10")]
+    pub dry_run: bool,
 }
 /// RestoreBackupResponse contains the progress or the result.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -6683,7 +6722,7 @@ pub struct RestoreBackupResponse {
     #[prost(message, optional, tag = "2")]
     pub result: ::core::option::Option<RestoredBackup>,
 }
-/// RestoredBackup is the result of RestoreBackup.
+/// RestoredBackup is the result of RestoreBackup, or its plan in a dry run.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RestoredBackup {
     /// The topics.
@@ -6692,12 +6731,19 @@ pub struct RestoredBackup {
     /// Number of restored consumer groups.
     #[prost(uint64, tag = "2")]
     pub groups: u64,
-    /// Number of restored users.
-    #[prost(uint64, tag = "3")]
-    pub users: u64,
-    /// Warnings for the operator, such as records that retention will delete.
+    /// Names of the users that were created.
+    #[prost(string, repeated, tag = "3")]
+    pub users: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Warnings for the operator, such as records that only another backup has.
     #[prost(string, repeated, tag = "4")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The topics that were not restored. Always check this.
+    #[prost(message, repeated, tag = "5")]
+    pub failures: ::prost::alloc::vec::Vec<TopicFailure>,
+    /// Names of the users that the backup has and the cluster lacks, if the request
+    /// did not ask for users.
+    #[prost(string, repeated, tag = "6")]
+    pub skipped_users: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// RestoredTopic is a topic that was created from a backup.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6717,6 +6763,15 @@ pub struct RestoredTopic {
     /// Whether an earlier call had restored it already.
     #[prost(bool, tag = "5")]
     pub existed: bool,
+    /// Number of its records. An upper bound with compaction or transactions.
+    #[prost(uint64, tag = "6")]
+    pub records: u64,
+    /// Append time of its first record; absent without records.
+    #[prost(message, optional, tag = "7")]
+    pub first_time: ::core::option::Option<::prost_types::Timestamp>,
+    /// Append time of its last record; absent without records.
+    #[prost(message, optional, tag = "8")]
+    pub last_time: ::core::option::Option<::prost_types::Timestamp>,
 }
 /// BranchTopicRequest describes a branch.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6898,7 +6953,8 @@ pub mod backup_service_client {
         }
         /// CreateBackup writes topics, records, consumer groups, users and the policy
         /// to a store. It uploads only records that the store lacks, and reads them
-        /// back. The backup exists once the result is sent.
+        /// back. The backup exists once the result is sent. A topic that fails is left
+        /// out and named in the result; the call fails only if all topics do.
         pub async fn create_backup(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateBackupRequest>,
@@ -7031,7 +7087,8 @@ pub mod backup_service_client {
         }
         /// RestoreBackup creates topics, consumer groups and users from a backup. The
         /// topics are usable once the result is sent. The servers then copy their
-        /// records from the backup in the background. Errors: TOPIC_EXISTS,
+        /// records from the backup in the background. A topic that fails is named in the
+        /// result; the call fails only if all topics do. Errors: TOPIC_EXISTS,
         /// TOPIC_NOT_FOUND, INVALID_TOPIC_NAME, INVALID_REQUEST, QUOTA.
         pub async fn restore_backup(
             &mut self,
@@ -7154,7 +7211,8 @@ pub mod backup_service_server {
     pub trait BackupService: std::marker::Send + std::marker::Sync + 'static {
         /// CreateBackup writes topics, records, consumer groups, users and the policy
         /// to a store. It uploads only records that the store lacks, and reads them
-        /// back. The backup exists once the result is sent.
+        /// back. The backup exists once the result is sent. A topic that fails is left
+        /// out and named in the result; the call fails only if all topics do.
         async fn create_backup(
             &self,
             request: tonic::Request<super::CreateBackupRequest>,
@@ -7212,7 +7270,8 @@ pub mod backup_service_server {
         }
         /// RestoreBackup creates topics, consumer groups and users from a backup. The
         /// topics are usable once the result is sent. The servers then copy their
-        /// records from the backup in the background. Errors: TOPIC_EXISTS,
+        /// records from the backup in the background. A topic that fails is named in the
+        /// result; the call fails only if all topics do. Errors: TOPIC_EXISTS,
         /// TOPIC_NOT_FOUND, INVALID_TOPIC_NAME, INVALID_REQUEST, QUOTA.
         async fn restore_backup(
             &self,

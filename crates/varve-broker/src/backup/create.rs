@@ -13,16 +13,17 @@ use varve_controller::{Command, LastBackup};
 use varve_env::store::StoreUrl;
 use varve_groups::CommittedOffset;
 use varve_replica::{ArchivedLog, FILES_MAX, FileEntry, FileName, Mark};
-use varve_types::{ApiError, NodeId, Offset, PartitionId, Reason};
+use varve_types::{ApiError, NodeId, Offset, PartitionId, Reason, meta};
 
 use super::lease::Lease;
 use super::plan::{Plan, Upload, plan};
 use super::repository::{
-    DAMAGED, Description, FILES, Repository, SavedGroup, SavedOffset, SavedPartition, SavedTopic, Uploaded,
+    DAMAGED, Description, FILES, Repository, SavedDefaults, SavedGroup, SavedOffset, SavedPartition,
+    SavedTopic, Uploaded,
 };
 use crate::access::RequestContext;
 use crate::archive_requests::{LeaderArchive, is_interrupted};
-use crate::backup::{BackupCreated, BackupProgress};
+use crate::backup::{BackupCreated, BackupProgress, TopicFailures, TopicSelection, error_of_all};
 use crate::broker::Broker;
 use crate::error::quota;
 use crate::local_topics::{Topic, TopicPartition};
@@ -44,13 +45,17 @@ impl Broker {
     /// only what the store lacks, and reads all of that back. A run that fails or is dropped leaves no backup, and the
     /// next one reuses its files. Waits for the transactions that are open when it reaches their partitions.
     ///
+    /// A topic that fails is left out, and is in [`BackupCreated::failures`]. Only a backup with all topics becomes the
+    /// cluster's last backup.
+    ///
     /// # Errors
     /// `PERMISSION_DENIED`; `STORE_REJECTED`; `STORE_UNAVAILABLE`; `TRANSACTION_BUSY` if a transaction never ends;
-    /// `CHANGE_REFUSED` during a long prune; if a partition or a consumer group cannot be read.
+    /// `CHANGE_REFUSED` during a long prune; if a consumer group cannot be read; the error of the first topic if all fail.
     pub async fn create_backup(
         &self,
         ctx: &RequestContext,
         store: &StoreUrl,
+        selection: &TopicSelection,
         progress: &watch::Sender<BackupProgress>,
     ) -> Result<BackupCreated, ApiError> {
         ctx.authorize_object(Action::Admin, Object::Cluster).await?;
@@ -64,6 +69,7 @@ impl Broker {
             |topic: &Arc<Topic>| !topic.definition.is_internal() && !topic.definition.is_incomplete;
         let mut topics: Vec<Arc<Topic>> = self.topics.all().values().cloned().collect();
         topics.retain(is_included);
+        let (excluded, unknown) = select(&mut topics, selection);
         let users = self.view.state().users().map(|(name, user)| (name.to_owned(), user.clone())).collect();
         let (policy, model) = self.authorizer.as_ref().map_or((None, None), |authorizer| {
             authorizer.with_policy(|policy| (Some(policy.text().into()), policy.model_text().map(Into::into)))
@@ -72,10 +78,12 @@ impl Broker {
         let offsets = self.all_committed_offsets(ctx).await?;
 
         let files = Mutex::new(StoredFiles::list(repository).await?);
-        let run = Run { broker: self, repository, lease: &lease, progress, files };
+        let run =
+            Run { broker: self, repository, lease: &lease, progress, files, failures: Mutex::default() };
         let partitions = run.back_up_partitions(&topics).await?;
         let StoredFiles { uploaded_files, uploaded_bytes, .. } = *run.files();
-        // Leaves out the topics that were deleted meanwhile. The ids of partitions are never reused.
+        let mut failures = std::mem::take(&mut *run.failures());
+        // Leaves out the topics that have failed, or were deleted meanwhile. The ids of partitions are never reused.
         topics.retain(|topic| topic.definition.partitions.iter().all(|id| partitions.contains_key(id)));
 
         let listed = StoredFiles::list(repository).await?;
@@ -83,8 +91,15 @@ impl Broker {
             let (_, log) = &partitions[&target.id()];
             if let Some(file) = log.files().iter().find(|file| !listed.has(file)) {
                 let message = format!("{} in {store} has disappeared or is damaged", file.object_key());
-                return Err(failed(&target, ApiError::new(Reason::StoreUnavailable, message)));
+                let error = failed(&target, ApiError::new(Reason::StoreUnavailable, message));
+                failures.insert(target.topic.name.to_string(), error);
             }
+        }
+        topics.retain(|topic| !failures.contains_key(topic.name.as_str()));
+        let failed_topics = failures.keys().cloned().collect();
+        failures.extend(unknown);
+        if let Some(error) = error_of_all(&failures).filter(|_| topics.is_empty()) {
+            return Err(error);
         }
         let save_topic = |topic: &Arc<Topic>| SavedTopic {
             name: topic.name.to_string(),
@@ -99,19 +114,41 @@ impl Broker {
             cluster: self.view.identity.cluster_id.clone(),
             started,
             topics: topics.iter().map(save_topic).collect(),
+            failed: failed_topics,
+            excluded,
+            defaults: SavedDefaults::of(self.topics.defaults()),
             groups: save_groups(offsets, &topics),
             users,
             policy,
             model,
         };
         let backup = description.summary();
+        let is_partial = description.lacking_topics().next().is_some();
         repository.put_description(description).await?;
         lease.release().await;
-        let last = LastBackup { store: store.to_string(), started_ms: started };
-        self.topics.change_metadata(Command::RecordBackup(last)).await?;
-        tracing::info!(%store, id = backup.id, uploaded_files, uploaded_bytes, "backup complete");
-        Ok(BackupCreated { backup, uploaded_bytes, uploaded_files })
+        if !is_partial {
+            let last = LastBackup { store: store.to_string(), started_ms: started };
+            self.topics.change_metadata(Command::RecordBackup(last)).await?;
+        }
+        tracing::info!(%store, id = backup.id, is_partial, uploaded_files, uploaded_bytes, "backup written");
+        Ok(BackupCreated { backup, uploaded_bytes, uploaded_files, failures })
     }
+}
+
+/// Keeps the selected topics. Returns the names of the others, and an error for each named one that does not exist.
+fn select(topics: &mut Vec<Arc<Topic>>, selection: &TopicSelection) -> (Vec<String>, TopicFailures) {
+    let others = topics.extract_if(.., |topic| !selection.includes(topic.name.as_str()));
+    let excluded = others.map(|topic| topic.name.to_string()).collect();
+    let found: BTreeSet<&str> = topics.iter().map(|topic| topic.name.as_str()).collect();
+    let mut failures = TopicFailures::new();
+    for name in selection.named.difference(&selection.excluded) {
+        if !found.contains(name.as_str()) {
+            let message = format!("topic {name} does not exist, or is still being restored");
+            failures
+                .insert(name.clone(), ApiError::new(Reason::TopicNotFound, message).with(meta::TOPIC, name));
+        }
+    }
+    (excluded, failures)
 }
 
 /// The groups with their offsets in these topics.
@@ -131,11 +168,11 @@ fn save_groups(
     groups.into_iter().map(|(name, offsets)| SavedGroup { name: name.to_string(), offsets }).collect()
 }
 
-/// The error of a backup in which a partition has failed.
+/// The error of a topic in which a partition has failed.
 fn failed(target: &TopicPartition, error: ApiError) -> ApiError {
     let prefix = format!("{target}: ");
     let cause = error.message.strip_prefix(&prefix).unwrap_or(&error.message);
-    let message = format!("the backup has failed, and the next run continues it: {prefix}{cause}");
+    let message = format!("{prefix}{cause}");
     ApiError { metadata: error.metadata, ..ApiError::new(error.reason, message) }
 }
 
@@ -171,6 +208,7 @@ struct Run<'a> {
     lease: &'a Lease,
     progress: &'a watch::Sender<BackupProgress>,
     files: Mutex<StoredFiles>,
+    failures: Mutex<TopicFailures>,
 }
 
 /// A partition that is complete in the store.
@@ -181,7 +219,26 @@ impl Run<'_> {
         self.files.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Backs up all partitions, a few on each leader at a time. Those that were deleted are missing in the result.
+    fn failures(&self) -> MutexGuard<'_, TopicFailures> {
+        self.failures.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Leaves out the topic of a partition that has failed.
+    ///
+    /// # Errors
+    /// If the other topics would fail too: this node stops, or the store does not answer.
+    async fn fail_topic(&self, target: &TopicPartition, error: ApiError) -> Result<(), ApiError> {
+        let error = failed(target, error);
+        if self.broker.shutdown.has_begun() || self.repository.ids().await.is_err() {
+            return Err(error);
+        }
+        tracing::warn!(%error, "the backup leaves out a topic");
+        self.failures().entry(target.topic.name.to_string()).or_insert(error);
+        Ok(())
+    }
+
+    /// Backs up all partitions, a few on each leader at a time. Those that have failed or were deleted are missing in the
+    /// result.
     async fn back_up_partitions(
         &self,
         topics: &[Arc<Topic>],
@@ -200,8 +257,12 @@ impl Run<'_> {
         Ok(finished.into_iter().flatten().flatten().map(|finished| (finished.0.id, finished)).collect())
     }
 
-    /// Returns `None` if the partition was deleted.
+    /// Returns `None` if the partition was deleted, or its topic has failed.
     async fn back_up_partition(&self, target: TopicPartition) -> Result<Option<Finished>, ApiError> {
+        if self.failures().contains_key(target.topic.name.as_str()) {
+            self.progress.send_modify(|progress| progress.partitions_done += 1);
+            return Ok(None);
+        }
         let mut partition = PartitionRun {
             run: self,
             target: &target,
@@ -221,7 +282,7 @@ impl Run<'_> {
             Err(_) if self.broker.view.state().partition_name(target.id()).is_none() => Ok(None),
             // The leader can know of the deletion before this node does.
             Err(error) if error.reason == Reason::TopicNotFound => Ok(None),
-            Err(error) => Err(failed(&target, error)),
+            Err(error) => self.fail_topic(&target, error).await.map(|()| None),
         }
     }
 }

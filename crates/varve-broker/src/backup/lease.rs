@@ -533,7 +533,7 @@ mod tests {
     use varve_types::TopicName;
 
     use super::*;
-    use crate::backup::{BackupsPruned, PruneRequest, RestoreRequest};
+    use crate::backup::{BackupsPruned, PruneRequest, RestoreRequest, TopicSelection};
     use crate::local_topics::Replica;
     use crate::test_cluster::{CLUSTER_ID, TestCluster, anyone, produce, until, within};
 
@@ -560,7 +560,9 @@ mod tests {
     }
 
     async fn back_up(cluster: &TestCluster) -> Result<String, ApiError> {
-        let created = within(cluster.any().create_backup(&anyone(), &url(), &watch::Sender::default())).await;
+        let all = TopicSelection::default();
+        let created =
+            within(cluster.any().create_backup(&anyone(), &url(), &all, &watch::Sender::default())).await;
         created.map(|created| created.backup.id)
     }
 
@@ -602,11 +604,13 @@ mod tests {
         let request = RestoreRequest {
             store: url(),
             backup: None,
-            topics: vec![TOPIC.to_owned()],
+            topics: TopicSelection { named: [TOPIC.to_owned()].into(), ..TopicSelection::default() },
             rename: None,
             at: None,
             replication_factor: None,
             retention_ms: None,
+            users: false,
+            dry_run: false,
         };
         let restored = within(cluster.any().restore(&anyone(), request, &watch::Sender::default())).await;
         (restored.unwrap().warnings, intact)

@@ -4,6 +4,7 @@
 //! layout of a store, which `docs/backup-format.md` describes. Start reading at `create`.
 
 mod create;
+mod history;
 mod lease;
 mod plan;
 mod prune;
@@ -14,8 +15,55 @@ mod verify;
 pub(crate) use lease::maintain_copy_leases;
 pub use prune::PruneRequest;
 pub use restore::{RestoreRequest, Restored, RestoredTopic};
+pub use verify::BackupReader;
 
-use varve_types::Timestamp;
+use std::collections::{BTreeMap, BTreeSet};
+
+use varve_types::{ApiError, Timestamp};
+
+/// The topics that a backup or a restore is for. The default has all.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct TopicSelection {
+    /// Only these topics; empty for all.
+    pub named: BTreeSet<String>,
+    /// Not these topics.
+    pub excluded: BTreeSet<String>,
+}
+
+impl TopicSelection {
+    /// Whether it has all topics that are not excluded.
+    fn is_all(&self) -> bool {
+        self.named.is_empty()
+    }
+
+    fn includes(&self, name: &str) -> bool {
+        (self.is_all() || self.named.contains(name)) && !self.excluded.contains(name)
+    }
+}
+
+/// The topics that a backup or a restore could not handle, by name. It has gone on with the others.
+pub type TopicFailures = BTreeMap<String, ApiError>;
+
+/// The error of a request in which these topics have failed, and no other has succeeded.
+fn error_of_all(failures: &TopicFailures) -> Option<ApiError> {
+    let error = failures.values().next()?.clone();
+    if failures.len() == 1 {
+        return Some(error);
+    }
+    let names = enumerate(failures.keys().cloned());
+    let message = format!("{}; all {} topics have failed: {names}", error.message, failures.len());
+    Some(ApiError { message, ..error })
+}
+
+/// Topics or damaged files that one message names.
+const NAMED_MAX: usize = 10;
+
+/// Joins the first [`NAMED_MAX`] items for a message.
+fn enumerate(items: impl IntoIterator<Item = String>) -> String {
+    let mut items = items.into_iter();
+    let named = Vec::from_iter(items.by_ref().take(NAMED_MAX)).join(", ");
+    if items.next().is_some() { named + " and more" } else { named }
+}
 
 /// How far a long request has come. The totals can grow while it runs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -30,7 +78,7 @@ pub struct BackupProgress {
     pub bytes_total: u64,
 }
 
-/// A complete backup.
+/// A backup. It is partial if it lacks topics that the cluster had.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BackupSummary {
     /// Its id, such as `20261226T050000.123Z`. Later backups in a store have greater ids.
@@ -41,6 +89,10 @@ pub struct BackupSummary {
     pub started: Timestamp,
     /// The names of its topics, in order.
     pub topics: Vec<String>,
+    /// The number of topics that it lacks because they have failed.
+    pub failed_topics: u64,
+    /// The number of topics that it lacks because its request has not selected them.
+    pub excluded_topics: u64,
     /// The number of partitions of all topics.
     pub partitions: u64,
     /// The number of consumer groups.
@@ -60,9 +112,11 @@ pub struct BackupCreated {
     pub uploaded_bytes: u64,
     /// The number of these files.
     pub uploaded_files: u64,
+    /// The topics that it lacks because they have failed.
+    pub failures: TopicFailures,
 }
 
-/// The result of [`Broker::verify_backup`](crate::Broker::verify_backup).
+/// The result of [`BackupReader::verify`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BackupVerified {
     /// The backup that was read.

@@ -33,8 +33,8 @@ pub struct PruneRequest {
 }
 
 impl Broker {
-    /// Removes the backups of one cluster that are older than `keep`, except its newest one and those that restored topics
-    /// hold. Then deletes the objects that no remaining backup needs.
+    /// Removes the backups of one cluster that are older than `keep`, except those that restored topics hold, and those that
+    /// a restore of everything would use. Then deletes the objects that no remaining backup needs.
     ///
     /// # Errors
     /// `PERMISSION_DENIED`; `STORE_REJECTED`; `STORE_UNAVAILABLE`; `CHANGE_REFUSED` while a backup, a restore or another
@@ -105,12 +105,13 @@ async fn find_garbage(
     let mut report = BackupsPruned::default();
     // For each cluster, the number of backups that only remain because the request is for another cluster.
     let mut spared = BTreeMap::<String, usize>::new();
+    let mut newest = NewestBackups::default();
     let mut needed_progress = BTreeSet::new();
     let mut needed_logs = BTreeSet::new();
     let mut needed_files = BTreeSet::new();
     for id in repository.ids().await?.iter().rev() {
         let description = repository.description(Some(id)).await?;
-        let is_newest = !spared.contains_key(&description.cluster);
+        let is_newest = newest.add(&description);
         let spared = spared.entry(description.cluster.clone()).or_default();
         if !is_newest && description.started.get() <= expired_ms {
             if description.cluster != cluster {
@@ -176,6 +177,29 @@ async fn find_garbage(
     }
     let damage_reports = damage_reports.keys().map(|name| format!("{DAMAGED}/{name}")).collect();
     Ok(Garbage { report, roots, objects, damage_reports })
+}
+
+/// Finds the backups that never expire: the newest of each cluster, and for each topic that it lacks, the newest that has
+/// that topic.
+#[derive(Default)]
+struct NewestBackups {
+    /// By cluster, the topics that all its backups so far lack.
+    lacking: BTreeMap<String, BTreeSet<String>>,
+}
+
+impl NewestBackups {
+    /// Adds an older backup than all that were added. Returns whether it never expires.
+    fn add(&mut self, description: &Description) -> bool {
+        let Some(lacking) = self.lacking.get_mut(&description.cluster) else {
+            self.lacking.insert(description.cluster.clone(), description.lacking_topics().cloned().collect());
+            return true;
+        };
+        let count_before = lacking.len();
+        for topic in &description.topics {
+            lacking.remove(&topic.name);
+        }
+        lacking.len() < count_before
+    }
 }
 
 fn in_backup(id: &str, error: ApiError) -> ApiError {

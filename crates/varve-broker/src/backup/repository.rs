@@ -4,8 +4,9 @@
 //! transient failure. An object counts as damaged (`DATA_LOSS`) only if two reads return the same wrong bytes.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use aws_lc_rs::digest;
@@ -19,12 +20,14 @@ use tokio::time::sleep;
 use varve_controller::{TopicSettings, User};
 use varve_env::Blocking;
 use varve_env::store::{Object, ObjectStore, StoreError, StoreErrorKind, StoreUrl};
-use varve_replica::{ArchivedLog, BatchId, FileEntry, FileName};
+use varve_replica::{ArchivedLog, BatchId, FileEntry, FileName, FileReader, FormatError, ReadAt};
+use varve_storage::BoundedRead;
 use varve_types::{ApiError, Offset, PartitionId, Reason, Timestamp, meta};
 
 use crate::backup::BackupSummary;
 use crate::broker::Broker;
 use crate::error::{invalid, quota, store_error};
+use crate::local_topics::TopicDefaults;
 use crate::stores::{decode_json, encode_json};
 
 /// The directory of descriptions.
@@ -56,6 +59,9 @@ const PIECE_BYTES: u64 = 8 * 1024 * 1024;
 /// Attempts of one call, and reads of an object whose checksum is wrong.
 const ATTEMPTS_MAX: u32 = 5;
 
+/// Limit of the pieces of an archive file that one search reads. It needs about six, and begins again after wrong bytes.
+const SEARCH_STEPS_MAX: u32 = 32;
+
 /// The pause after the first failed attempt. It grows with each further one.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
@@ -67,6 +73,11 @@ pub(super) struct Description {
     pub(super) started: Timestamp,
     /// In the order of their names.
     pub(super) topics: Vec<SavedTopic>,
+    /// The topics of the cluster that it lacks because they have failed.
+    pub(super) failed: Vec<String>,
+    /// The topics of the cluster that it lacks because its request has not selected them.
+    pub(super) excluded: Vec<String>,
+    pub(super) defaults: SavedDefaults,
     /// The consumer groups that have offsets, in the order of their names.
     pub(super) groups: Vec<SavedGroup>,
     pub(super) users: BTreeMap<String, User>,
@@ -87,6 +98,51 @@ pub(super) struct SavedTopic {
     pub(super) settings: TopicSettings,
     /// In the order of their numbers.
     pub(super) partitions: Vec<SavedPartition>,
+}
+
+impl SavedTopic {
+    /// Whether it was created before the time, if there is one.
+    pub(super) fn existed_at(&self, at: Option<Timestamp>) -> bool {
+        at.is_none_or(|at| self.created_ms <= at)
+    }
+
+    pub(super) fn may_have_records_at(&self, at: Option<Timestamp>) -> bool {
+        self.is_imported || self.existed_at(at)
+    }
+}
+
+/// The settings that topics inherit from the server that has coordinated the backup. A retention of 0 keeps everything.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct SavedDefaults {
+    pub(super) retention_bytes: u64,
+    pub(super) retention_ms: u64,
+    pub(super) segment_bytes: u64,
+    pub(super) record_bytes_max: u64,
+}
+
+impl SavedDefaults {
+    pub(super) fn of(defaults: &TopicDefaults) -> Self {
+        Self {
+            retention_bytes: defaults.retention_bytes.unwrap_or(0),
+            retention_ms: defaults.retention_ms.unwrap_or(0),
+            segment_bytes: defaults.segment_bytes,
+            record_bytes_max: defaults.record_bytes_max as u64,
+        }
+    }
+
+    /// The settings with which a topic behaves on a server with the defaults `target` as it did with these. It goes on
+    /// inheriting those that are equal.
+    pub(super) fn keep_in(&self, settings: &TopicSettings, target: &TopicDefaults) -> TopicSettings {
+        let target = Self::of(target);
+        let keep = |own: Option<u64>, saved: u64, target: u64| own.or((saved != target).then_some(saved));
+        TopicSettings {
+            retention_bytes: keep(settings.retention_bytes, self.retention_bytes, target.retention_bytes),
+            retention_ms: keep(settings.retention_ms, self.retention_ms, target.retention_ms),
+            segment_bytes: keep(settings.segment_bytes, self.segment_bytes, target.segment_bytes),
+            record_bytes_max: keep(settings.record_bytes_max, self.record_bytes_max, target.record_bytes_max),
+            ..settings.clone()
+        }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -133,12 +189,19 @@ impl Description {
         self.topics.iter().flat_map(|topic| &topic.partitions)
     }
 
+    /// The topics of the cluster that it lacks. It is partial if there are any.
+    pub(super) fn lacking_topics(&self) -> impl Iterator<Item = &String> {
+        self.failed.iter().chain(&self.excluded)
+    }
+
     pub(super) fn summary(&self) -> BackupSummary {
         BackupSummary {
             id: self.id.clone(),
             cluster: self.cluster.clone(),
             started: self.started,
             topics: self.topics.iter().map(|topic| topic.name.clone()).collect(),
+            failed_topics: self.failed.len() as u64,
+            excluded_topics: self.excluded.len() as u64,
             partitions: self.partitions().count() as u64,
             groups: self.groups.len() as u64,
             users: self.users.len() as u64,
@@ -197,7 +260,11 @@ pub(super) struct Repository {
 impl Repository {
     pub(super) fn open(broker: &Broker, url: &StoreUrl) -> Result<Self, ApiError> {
         let store = broker.stores.open(url).map_err(store_error)?;
-        Ok(Self { url: url.clone(), store, blocking: broker.env.blocking })
+        Ok(Self::new(url, store, broker.env.blocking))
+    }
+
+    pub(super) fn new(url: &StoreUrl, store: Arc<dyn ObjectStore>, blocking: Blocking) -> Self {
+        Self { url: url.clone(), store, blocking }
     }
 
     /// The same repository, through another handle of its store.
@@ -266,6 +333,66 @@ impl Repository {
             (log.log_start() == log_start && log.end() == end).then_some(log)
         };
         self.read(&key, LOG_BYTES_MAX, decode).await?.ok_or_else(|| self.damage(&key, "is missing"))
+    }
+
+    /// The part of a log that was appended until `at`, as a partition imports it.
+    ///
+    /// # Errors
+    /// `DATA_LOSS` if the file in which that part ends is missing or damaged; the errors of a store.
+    pub(super) async fn cut_log(&self, log: ArchivedLog, at: Timestamp) -> Result<ArchivedLog, ApiError> {
+        if log.last_append_time() <= Some(at) {
+            return Ok(log);
+        }
+        let find_end = move |reader: &FileReader| {
+            let Some(end) = reader.end_at(at)? else { return Ok(None) };
+            let time = append_time_from(reader, end.prev().unwrap_or_default())?;
+            Ok(Some((end, time.unwrap_or(at))))
+        };
+        for file in log.files().iter().rev() {
+            if file.first_append_time <= at
+                && let Some((end, time)) = self.search_file(*file, find_end).await?
+            {
+                return Ok(log.cut(end, time));
+            }
+        }
+        Ok(log.cut(log.log_start(), at))
+    }
+
+    /// The append time of the first record of a log; `None` if it has none, or if that cannot be read.
+    pub(super) async fn first_append_time(&self, log: &ArchivedLog) -> Result<Option<Timestamp>, ApiError> {
+        let start = log.log_start();
+        let Some(file) = log.files().first() else { return Ok(None) };
+        if start <= file.start {
+            return Ok(Some(file.first_append_time));
+        }
+        match self.search_file(*file, move |reader| append_time_from(reader, start)).await {
+            Err(error) if error.reason == Reason::DataLoss => Ok(None),
+            found => found,
+        }
+    }
+
+    /// Runs a search in an archive file, and downloads only the pieces that it reads.
+    async fn search_file<T: Send + 'static>(
+        &self,
+        file: FileEntry,
+        search: impl Fn(&FileReader) -> Result<T, FormatError> + Copy + Send + 'static,
+    ) -> Result<T, ApiError> {
+        let key = file.object_key();
+        let mut pieces = Arc::new(FilePieces::default());
+        for _ in 0..SEARCH_STEPS_MAX {
+            let source = Arc::clone(&pieces);
+            let found = self.blocking.run(move || search(&FileReader::open(source, &file)?)).await;
+            let wanted = pieces.state().wanted.take();
+            match (wanted, found) {
+                (Some(range), _) => {
+                    let bytes = self.get(&key, range.clone()).await?;
+                    pieces.state().loaded.push((range, bytes));
+                }
+                (None, Ok(found)) => return Ok(found),
+                (None, Err(_)) => pieces = Arc::default(),
+            }
+        }
+        Err(self.damage(&key, "is damaged"))
     }
 
     /// Writes the log of a partition, unless the store has it intact.
@@ -451,6 +578,42 @@ impl Repository {
         let message = format!("each read of {key} in {} returns other bytes: check the store", self.url);
         ApiError::new(Reason::StoreUnavailable, message)
     }
+}
+
+/// The pieces of a file that were downloaded. A read of another piece fails, and notes its range.
+#[derive(Debug, Default)]
+struct FilePieces(Mutex<FilePiecesState>);
+
+#[derive(Debug, Default)]
+struct FilePiecesState {
+    loaded: Vec<(Range<u64>, Bytes)>,
+    wanted: Option<Range<u64>>,
+}
+
+impl FilePieces {
+    fn state(&self) -> MutexGuard<'_, FilePiecesState> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl ReadAt for FilePieces {
+    fn read_exact_at(&self, buf: &mut [u8], position: u64) -> io::Result<()> {
+        let range = position..position.saturating_add(buf.len() as u64);
+        let mut state = self.state();
+        if let Some((_, bytes)) = state.loaded.iter().find(|(loaded, _)| *loaded == range) {
+            return bytes.read_exact_at(buf, 0);
+        }
+        state.wanted.get_or_insert(range);
+        Err(io::ErrorKind::WouldBlock.into())
+    }
+}
+
+/// The append time of the first batch that has an offset from `offset` on.
+fn append_time_from(reader: &FileReader, offset: Offset) -> Result<Option<Timestamp>, FormatError> {
+    Ok(match reader.read(offset, offset, usize::MAX)? {
+        BoundedRead::Batches(batches) => batches.first().map(|stored| stored.append_time),
+        BoundedRead::TooLarge { append_time, .. } => Some(append_time),
+    })
 }
 
 /// Repeats a call of a store while it fails in a way that may pass.

@@ -1,11 +1,12 @@
-//! Requests that read backups: the list, the policy, and the verification of all records.
+//! Reads backups, on a server or without a cluster: the list, the policy, and the verification of all records.
 
 use std::collections::BTreeSet;
 
 use futures::{StreamExt, stream};
 use tokio::sync::watch;
 use varve_authz::{Action, Object};
-use varve_env::store::StoreUrl;
+use varve_env::Blocking;
+use varve_env::store::{StoreUrl, Stores};
 use varve_replica::FileEntry;
 use varve_types::{ApiError, Reason};
 
@@ -13,22 +14,50 @@ use super::repository::{DAMAGED, OBJECTS_AT_ONCE, Repository};
 use crate::access::RequestContext;
 use crate::backup::{BackupProgress, BackupSummary, BackupVerified};
 use crate::broker::Broker;
+use crate::error::store_error;
 
 /// Problems that a verification describes. It counts the others.
 const PROBLEMS_MAX: usize = 100;
 
+/// Reads the backups in a store.
+#[derive(Debug)]
+pub struct BackupReader {
+    repository: Repository,
+    /// Only a server writes damage reports. In a directory, it could not read those of another user.
+    is_server: bool,
+}
+
 impl Broker {
-    /// The backups in a store, oldest first. One whose description is damaged is logged and left out.
+    /// Opens a store with the credentials of this server.
     ///
     /// # Errors
-    /// `PERMISSION_DENIED`; `STORE_REJECTED`; `STORE_UNAVAILABLE`.
-    pub async fn list_backups(
+    /// `PERMISSION_DENIED`; `STORE_REJECTED`.
+    pub async fn read_backups(
         &self,
         ctx: &RequestContext,
         store: &StoreUrl,
-    ) -> Result<Vec<BackupSummary>, ApiError> {
+    ) -> Result<BackupReader, ApiError> {
         ctx.authorize_object(Action::Admin, Object::Cluster).await?;
-        let repository = &Repository::open(self, store)?;
+        Ok(BackupReader { repository: Repository::open(self, store)?, is_server: true })
+    }
+}
+
+impl BackupReader {
+    /// Opens a store without a cluster. This reader never writes to it.
+    ///
+    /// # Errors
+    /// `STORE_REJECTED`.
+    pub fn open(stores: &dyn Stores, url: &StoreUrl) -> Result<Self, ApiError> {
+        let store = stores.open(url).map_err(store_error)?;
+        Ok(Self { repository: Repository::new(url, store, Blocking::Pool), is_server: false })
+    }
+
+    /// The backups in the store, oldest first. One whose description is damaged is logged and left out.
+    ///
+    /// # Errors
+    /// `STORE_REJECTED`; `STORE_UNAVAILABLE`.
+    pub async fn list(&self) -> Result<Vec<BackupSummary>, ApiError> {
+        let repository = &self.repository;
         let read = |id: String| async move { Ok(repository.description(Some(&id)).await?.summary()) };
         let mut summaries = stream::iter(repository.ids().await?).map(read).buffered(OBJECTS_AT_ONCE);
         let mut backups = Vec::new();
@@ -49,31 +78,22 @@ impl Broker {
     /// The text of the policy in a backup, or in the newest one. `None` if its cluster had no access control.
     ///
     /// # Errors
-    /// As [`Broker::list_backups`]; `BACKUP_NOT_FOUND`; `DATA_LOSS` if the description is damaged.
-    pub async fn backup_policy(
-        &self,
-        ctx: &RequestContext,
-        store: &StoreUrl,
-        id: Option<&str>,
-    ) -> Result<Option<String>, ApiError> {
-        ctx.authorize_object(Action::Admin, Object::Cluster).await?;
-        Ok(Repository::open(self, store)?.description(id).await?.policy)
+    /// As [`BackupReader::list`]; `BACKUP_NOT_FOUND`; `DATA_LOSS` if the description is damaged.
+    pub async fn policy(&self, id: Option<&str>) -> Result<Option<String>, ApiError> {
+        Ok(self.repository.description(id).await?.policy)
     }
 
-    /// Reads everything of a backup, or of the newest one, and reports what is missing or damaged. Marks such files in
-    /// the store, so that the next backup uploads their records again.
+    /// Reads everything of a backup, or of the newest one, and reports what is missing or damaged. A server marks such
+    /// files in the store, so that the next backup uploads their records again.
     ///
     /// # Errors
-    /// As [`Broker::backup_policy`]. A read that keeps failing is an error, not a problem of the backup.
-    pub async fn verify_backup(
+    /// As [`BackupReader::policy`]. A read that keeps failing is an error, not a problem of the backup.
+    pub async fn verify(
         &self,
-        ctx: &RequestContext,
-        store: &StoreUrl,
         id: Option<&str>,
         progress: &watch::Sender<BackupProgress>,
     ) -> Result<BackupVerified, ApiError> {
-        ctx.authorize_object(Action::Admin, Object::Cluster).await?;
-        let repository = &Repository::open(self, store)?;
+        let repository = &self.repository;
         let description = repository.description(id).await?;
         let backup = description.summary();
         progress.send_replace(BackupProgress {
@@ -111,18 +131,13 @@ impl Broker {
                     match checked {
                         Ok(()) => {
                             intact.insert((file.name, file.size_bytes));
-                            if damage_reports.contains_key(&file.name) {
+                            if self.is_server && damage_reports.contains_key(&file.name) {
                                 // At worst the file is uploaded once more.
                                 drop(repository.unmark_damaged(file.name).await);
                             }
                         }
                         Err(error) if error.reason == Reason::DataLoss => {
-                            let advice = match repository.mark_damaged(file.name).await {
-                                Ok(()) => "run a new backup, which uploads these records again",
-                                Err(_) => {
-                                    "the store cannot be written: delete the object, and run a new backup"
-                                }
-                            };
+                            let advice = self.report_damage(&file).await;
                             let last = file.end.prev().unwrap_or_default();
                             report(format!(
                                 "{place}, offsets {} to {last}: {}: {advice}",
@@ -146,5 +161,16 @@ impl Broker {
             verified.problems.push(format!("and {} more", problem_count - PROBLEMS_MAX));
         }
         Ok(verified)
+    }
+
+    /// Makes the next backup upload a file again, if possible. Returns what the operator has to do.
+    async fn report_damage(&self, file: &FileEntry) -> &'static str {
+        if !self.is_server {
+            return "verify it through the cluster, and run a new backup";
+        }
+        match self.repository.mark_damaged(file.name).await {
+            Ok(()) => "run a new backup, which uploads these records again",
+            Err(_) => "the store cannot be written: delete the object, and run a new backup",
+        }
     }
 }

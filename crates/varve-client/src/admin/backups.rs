@@ -42,7 +42,7 @@ pub struct Progress {
     pub bytes_total: u64,
 }
 
-/// A backup in a store.
+/// A backup in a store. It is partial if it lacks topics that its cluster had.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Backup {
@@ -56,6 +56,10 @@ pub struct Backup {
     pub topic_count: u64,
     /// The names of the topics. In a list with more than 1 MiB of names, only the newest backups have them.
     pub topics: Vec<String>,
+    /// The number of topics that it lacks because they failed.
+    pub failed_topics: u64,
+    /// The number of topics that it lacks because they were not selected.
+    pub excluded_topics: u64,
     /// The number of partitions.
     pub partitions: u64,
     /// The number of consumer groups.
@@ -76,6 +80,18 @@ pub struct CreatedBackup {
     pub uploaded_files: u64,
     /// Their size.
     pub uploaded_bytes: u64,
+    /// The topics that the backup lacks because they failed. Empty without [`BackupOptions::allow_failures`].
+    pub failures: Vec<TopicFailure>,
+}
+
+/// A topic that a backup or a restore could not handle. It went on with the others.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct TopicFailure {
+    /// The name of the topic.
+    pub topic: String,
+    /// Why it failed.
+    pub error: ApiError,
 }
 
 /// The result of [`Admin::verify_backup`].
@@ -108,7 +124,7 @@ pub struct PrunedBackups {
     pub size_bytes: u64,
 }
 
-/// The result of [`Admin::restore_backup`].
+/// The result of [`Admin::restore_backup`], or its plan in a dry run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RestoredBackup {
@@ -116,9 +132,13 @@ pub struct RestoredBackup {
     pub topics: Vec<RestoredTopic>,
     /// The number of restored consumer groups.
     pub groups: u64,
-    /// The number of restored users.
-    pub users: u64,
-    /// Warnings for the operator, such as records that retention will delete.
+    /// The topics that were not restored. Empty without [`RestoreOptions::allow_failures`].
+    pub failures: Vec<TopicFailure>,
+    /// The users that were created.
+    pub users: Vec<String>,
+    /// The users that the backup has and the cluster lacks, without [`RestoreOptions::users`].
+    pub skipped_users: Vec<String>,
+    /// Warnings for the operator, such as records that only another backup has.
     pub warnings: Vec<String>,
 }
 
@@ -134,6 +154,12 @@ pub struct RestoredTopic {
     pub partitions: u64,
     /// The size of its files.
     pub size_bytes: u64,
+    /// The number of its records. An upper bound with compaction or transactions.
+    pub records: u64,
+    /// The append time of its first record.
+    pub first_time: Option<Timestamp>,
+    /// The append time of its last record.
+    pub last_time: Option<Timestamp>,
     /// Whether an earlier run had restored it already.
     pub existed: bool,
 }
@@ -177,10 +203,46 @@ pub struct LastBackup {
     pub start_time: Timestamp,
 }
 
-/// Options of [`Admin::restore_backup`]. By default, all of the newest backup is restored with its own settings.
+/// Options of [`Admin::create_backup_with`]. By default, a backup has all topics.
 #[derive(Debug, Clone, Default)]
 #[must_use]
-pub struct RestoreOptions(v1::RestoreBackupRequest);
+pub struct BackupOptions {
+    request: v1::CreateBackupRequest,
+    allows_failures: bool,
+}
+
+impl BackupOptions {
+    /// Returns the default options.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Saves only this topic, and those of further calls.
+    pub fn topic(mut self, topic: &str) -> Self {
+        self.request.topics.push(topic.to_owned());
+        self
+    }
+
+    /// Leaves out this topic.
+    pub fn exclude(mut self, topic: &str) -> Self {
+        self.request.excluded_topics.push(topic.to_owned());
+        self
+    }
+
+    /// If only some topics fail, returns them in [`CreatedBackup::failures`] instead of an error.
+    pub fn allow_failures(mut self) -> Self {
+        self.allows_failures = true;
+        self
+    }
+}
+
+/// Options of [`Admin::restore_backup`]. By default, all topics are restored with their own settings, and no users.
+#[derive(Debug, Clone, Default)]
+#[must_use]
+pub struct RestoreOptions {
+    request: v1::RestoreBackupRequest,
+    allows_failures: bool,
+}
 
 impl RestoreOptions {
     /// Returns the default options.
@@ -190,38 +252,63 @@ impl RestoreOptions {
 
     /// Restores from the backup with this id.
     pub fn backup(mut self, id: &str) -> Self {
-        self.0.backup = Some(id.to_owned());
+        self.request.backup = Some(id.to_owned());
         self
     }
 
     /// Restores only this topic, and those of further calls.
     pub fn topic(mut self, topic: &str) -> Self {
-        self.0.topics.push(topic.to_owned());
+        self.request.topics.push(topic.to_owned());
+        self
+    }
+
+    /// Leaves out this topic.
+    pub fn exclude(mut self, topic: &str) -> Self {
+        self.request.excluded_topics.push(topic.to_owned());
+        self
+    }
+
+    /// Also creates the users of the backup. Anybody who can write to the store can have added one, so check them with
+    /// [`RestoreOptions::dry_run`] first.
+    pub fn users(mut self) -> Self {
+        self.request.users = true;
+        self
+    }
+
+    /// Changes nothing, and returns what the restore would do.
+    pub fn dry_run(mut self) -> Self {
+        self.request.dry_run = true;
+        self
+    }
+
+    /// If only some topics fail, returns them in [`RestoredBackup::failures`] instead of an error.
+    pub fn allow_failures(mut self) -> Self {
+        self.allows_failures = true;
         self
     }
 
     /// Gives the topic another name. Requires exactly one [`RestoreOptions::topic`].
     pub fn rename(mut self, name: &str) -> Self {
-        self.0.rename = Some(name.to_owned());
+        self.request.rename = Some(name.to_owned());
         self
     }
 
     /// Restores only the records that were appended at or before this time.
     pub fn at(mut self, time: Timestamp) -> Self {
-        self.0.until_time = Some(timestamp_from_ms(time.get()));
+        self.request.until_time = Some(timestamp_from_ms(time.get()));
         self
     }
 
     /// The number of replicas of each partition, at most 7.
     pub fn replication_factor(mut self, replicas: u32) -> Self {
-        self.0.replication_factor = Some(replicas);
+        self.request.replication_factor = Some(replicas);
         self
     }
 
     /// How long the topics retain records after they were first appended. 0 retains everything.
     /// In a restore of a whole backup, it only lengthens retentions.
     pub fn retention_time(mut self, time: Duration) -> Self {
-        self.0.retention_ms = Some(ms_rounded_up(time));
+        self.request.retention_ms = Some(ms_rounded_up(time));
         self
     }
 }
@@ -257,14 +344,28 @@ impl Admin<'_> {
     /// The call has no time limit. If its server fails, another one continues, up to four times.
     ///
     /// # Errors
-    /// `STORE_UNAVAILABLE`, `STORE_REJECTED`, or as for any call.
+    /// `STORE_UNAVAILABLE`, `STORE_REJECTED`, the error of a topic, or as for any call. If only some topics fail, the store
+    /// has a partial backup with the others.
     pub async fn create_backup(self, store: &str) -> Result<CreatedBackup, ClientError> {
-        let request = v1::CreateBackupRequest { store: store.to_owned() };
+        self.create_backup_with(store, BackupOptions::new()).await
+    }
+
+    /// Like [`Admin::create_backup`], with options.
+    ///
+    /// # Errors
+    /// As [`Admin::create_backup`].
+    pub async fn create_backup_with(
+        self,
+        store: &str,
+        options: BackupOptions,
+    ) -> Result<CreatedBackup, ClientError> {
+        let request = v1::CreateBackupRequest { store: store.to_owned(), ..options.request };
         let parts = |message: v1::CreateBackupResponse| (message.progress, message.result);
-        let v1::CreatedBackup { backup, uploaded_files, uploaded_bytes } =
+        let v1::CreatedBackup { backup, uploaded_files, uploaded_bytes, failures } =
             self.call_long("/varve.v1.BackupService/CreateBackup", true, request, parts).await?;
+        let failures = check_failures(failures, options.allows_failures)?;
         let backup = Backup::from_proto(backup.unwrap_or_default());
-        Ok(CreatedBackup { backup, uploaded_files, uploaded_bytes })
+        Ok(CreatedBackup { backup, uploaded_files, uploaded_bytes, failures })
     }
 
     /// Lists the backups in a store, oldest first.
@@ -343,7 +444,7 @@ impl Admin<'_> {
         Ok(self.call_store(request).await?.policy)
     }
 
-    /// Creates topics, consumer groups and users from a backup. The topics are usable when the call returns. The
+    /// Creates topics and consumer groups from a backup. The topics are usable when the call returns. The
     /// servers then copy their records, and need the backup until [`StoreStatus::restoring_bytes`] is 0 without any
     /// problems.
     ///
@@ -351,21 +452,19 @@ impl Admin<'_> {
     ///
     /// # Errors
     /// `TOPIC_EXISTS`, `TOPIC_NOT_FOUND`, `BACKUP_NOT_FOUND`, `STORE_UNAVAILABLE`, `STORE_REJECTED`, `DATA_LOSS`, or as
-    /// for any call.
+    /// for any call. If only some topics fail, the others are restored.
     pub async fn restore_backup(
         self,
         store: &str,
         options: RestoreOptions,
     ) -> Result<RestoredBackup, ClientError> {
-        let request = v1::RestoreBackupRequest { store: store.to_owned(), ..options.0 };
+        let request = v1::RestoreBackupRequest { store: store.to_owned(), ..options.request };
         let parts = |message: v1::RestoreBackupResponse| (message.progress, message.result);
-        let v1::RestoredBackup { topics, groups, users, warnings } =
+        let v1::RestoredBackup { topics, groups, users, warnings, failures, skipped_users } =
             self.call_long("/varve.v1.BackupService/RestoreBackup", true, request, parts).await?;
-        let topics = topics.into_iter().map(|topic| {
-            let v1::RestoredTopic { name, backup, partitions, size_bytes, existed } = topic;
-            RestoredTopic { name, backup, partitions, size_bytes, existed }
-        });
-        Ok(RestoredBackup { topics: topics.collect(), groups, users, warnings })
+        let failures = check_failures(failures, options.allows_failures)?;
+        let topics = topics.into_iter().map(RestoredTopic::from_proto).collect();
+        Ok(RestoredBackup { topics, groups, failures, users, skipped_users, warnings })
     }
 
     /// Creates the topic `name`, which starts with the records of `source` and shares their files. Later records of
@@ -489,11 +588,45 @@ impl Backup {
             start_time: time(backup.start_time),
             topic_count: backup.topic_count,
             topics: backup.topics,
+            failed_topics: backup.failed_topics,
+            excluded_topics: backup.excluded_topics,
             partitions: backup.partitions,
             groups: backup.groups,
             users: backup.users,
             size_bytes: backup.size_bytes,
         }
+    }
+}
+
+impl RestoredTopic {
+    fn from_proto(topic: v1::RestoredTopic) -> Self {
+        Self {
+            name: topic.name,
+            backup: topic.backup,
+            partitions: topic.partitions,
+            size_bytes: topic.size_bytes,
+            records: topic.records,
+            first_time: topic.first_time.as_ref().and_then(ms_from_timestamp).map(Timestamp::new),
+            last_time: topic.last_time.as_ref().and_then(ms_from_timestamp).map(Timestamp::new),
+            existed: topic.existed,
+        }
+    }
+}
+
+/// Converts the topics that have failed. Unless the caller expects them, they are an error, so that `?` cannot hide them.
+fn check_failures(failures: Vec<v1::TopicFailure>, is_allowed: bool) -> Result<Vec<TopicFailure>, ApiError> {
+    let convert = |failure: v1::TopicFailure| TopicFailure {
+        topic: failure.topic,
+        error: ApiError::new(failure.reason.parse().unwrap_or(Reason::Internal), failure.message),
+    };
+    let failures: Vec<TopicFailure> = failures.into_iter().map(convert).collect();
+    match failures.first() {
+        Some(TopicFailure { topic, error }) if !is_allowed => {
+            let message =
+                format!("{} of the topics failed, first {topic}: {}", failures.len(), error.message);
+            Err(ApiError::new(error.reason, message))
+        }
+        _ => Ok(failures),
     }
 }
 

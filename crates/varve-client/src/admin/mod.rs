@@ -28,8 +28,8 @@ mod users;
 
 pub use access::AccessDecision;
 pub use backups::{
-    Backup, BranchOptions, BranchedTopic, CreatedBackup, LastBackup, Progress, PrunedBackups, RestoreOptions,
-    RestoredBackup, RestoredTopic, StoreStatus, VerifiedBackup,
+    Backup, BackupOptions, BranchOptions, BranchedTopic, CreatedBackup, LastBackup, Progress, PrunedBackups,
+    RestoreOptions, RestoredBackup, RestoredTopic, StoreStatus, TopicFailure, VerifiedBackup,
 };
 pub use groups::{Group, GroupMember, GroupPosition, GroupState, GroupSummary};
 pub use reset::{OffsetChange, ResetError};

@@ -13,9 +13,12 @@ use varve_api::time::duration_from_proto;
 use varve_api::v1;
 use varve_api::v1::backup_service_server::BackupService;
 use varve_authz::Action;
-use varve_broker::backup::{BackupProgress, BackupSummary, PruneRequest, RestoreRequest};
+use varve_broker::backup::{
+    BackupProgress, BackupSummary, PruneRequest, RestoreRequest, TopicFailures, TopicSelection,
+};
 use varve_broker::error::invalid;
 use varve_broker::{BranchRequest, Broker, RequestContext, Shutdown};
+use varve_controller::PARTITIONS_MAX;
 use varve_env::store::StoreUrl;
 use varve_types::{ApiError, TopicName};
 
@@ -43,11 +46,13 @@ impl BackupService for BackupApi {
     ) -> Answer<BoxStream<v1::CreateBackupResponse>> {
         let message = |progress, result| v1::CreateBackupResponse { progress, result };
         self.handle_long(request, message, |broker, ctx, request, progress| async move {
-            let created = broker.create_backup(&ctx, &store_url(&request.store)?, &progress).await?;
+            let topics = selection(request.topics, request.excluded_topics)?;
+            let created = broker.create_backup(&ctx, &store_url(&request.store)?, &topics, &progress).await?;
             Ok(v1::CreatedBackup {
                 backup: Some(backup_to_proto(created.backup)),
                 uploaded_files: created.uploaded_files,
                 uploaded_bytes: created.uploaded_bytes,
+                failures: failures_to_proto(created.failures),
             })
         })
     }
@@ -57,7 +62,7 @@ impl BackupService for BackupApi {
         request: Request<v1::ListBackupsRequest>,
     ) -> Answer<v1::ListBackupsResponse> {
         handle(&self.broker, request, |ctx, request| async move {
-            let backups = self.broker.list_backups(&ctx, &store_url(&request.store)?).await?;
+            let backups = self.broker.read_backups(&ctx, &store_url(&request.store)?).await?.list().await?;
             let mut backups: Vec<v1::Backup> = backups.into_iter().map(backup_to_proto).collect();
             let mut names_bytes = 0;
             for backup in backups.iter_mut().rev() {
@@ -77,8 +82,8 @@ impl BackupService for BackupApi {
     ) -> Answer<BoxStream<v1::VerifyBackupResponse>> {
         let message = |progress, result| v1::VerifyBackupResponse { progress, result };
         self.handle_long(request, message, |broker, ctx, request, progress| async move {
-            let store = store_url(&request.store)?;
-            let verified = broker.verify_backup(&ctx, &store, request.backup.as_deref(), &progress).await?;
+            let backups = broker.read_backups(&ctx, &store_url(&request.store)?).await?;
+            let verified = backups.verify(request.backup.as_deref(), &progress).await?;
             Ok(v1::VerifiedBackup {
                 backup: Some(backup_to_proto(verified.backup)),
                 files: verified.files,
@@ -114,8 +119,8 @@ impl BackupService for BackupApi {
         request: Request<v1::GetBackupPolicyRequest>,
     ) -> Answer<v1::GetBackupPolicyResponse> {
         handle(&self.broker, request, |ctx, request| async move {
-            let store = store_url(&request.store)?;
-            let policy = self.broker.backup_policy(&ctx, &store, request.backup.as_deref()).await?;
+            let backups = self.broker.read_backups(&ctx, &store_url(&request.store)?).await?;
+            let policy = backups.policy(request.backup.as_deref()).await?;
             Ok(v1::GetBackupPolicyResponse { policy })
         })
         .await
@@ -130,11 +135,13 @@ impl BackupService for BackupApi {
             let request = RestoreRequest {
                 store: store_url(&request.store)?,
                 backup: request.backup,
-                topics: request.topics,
+                topics: selection(request.topics, request.excluded_topics)?,
                 rename: request.rename.as_deref().map(TopicName::new).transpose()?,
                 at: request.until_time.map(|time| from_proto_time("until_time", &time)).transpose()?,
                 replication_factor: request.replication_factor,
                 retention_ms: request.retention_ms,
+                users: request.users,
+                dry_run: request.dry_run,
             };
             let restored = broker.restore(&ctx, request, &progress).await?;
             let topics = restored.topics.into_iter().map(|topic| v1::RestoredTopic {
@@ -143,12 +150,17 @@ impl BackupService for BackupApi {
                 partitions: topic.partitions,
                 size_bytes: topic.size_bytes,
                 existed: topic.existed,
+                records: topic.records,
+                first_time: topic.times.map(|(first, _)| to_proto_time(first)),
+                last_time: topic.times.map(|(_, last)| to_proto_time(last)),
             });
             Ok(v1::RestoredBackup {
                 topics: topics.collect(),
                 groups: restored.groups,
                 users: restored.users,
                 warnings: restored.warnings,
+                failures: failures_to_proto(restored.failures),
+                skipped_users: restored.skipped_users,
             })
         })
     }
@@ -255,6 +267,26 @@ fn store_url(text: &str) -> Result<StoreUrl, ApiError> {
     text.parse().map_err(|error| invalid("store", error))
 }
 
+fn selection(named: Vec<String>, excluded: Vec<String>) -> Result<TopicSelection, ApiError> {
+    // The result has an error for each name that is unknown.
+    if named.len() > PARTITIONS_MAX {
+        return Err(invalid("topics", format!("a cluster has at most {PARTITIONS_MAX}")));
+    }
+    for name in named.iter().chain(&excluded) {
+        TopicName::new(name)?;
+    }
+    Ok(TopicSelection { named: named.into_iter().collect(), excluded: excluded.into_iter().collect() })
+}
+
+fn failures_to_proto(failures: TopicFailures) -> Vec<v1::TopicFailure> {
+    let convert = |(topic, error): (String, ApiError)| v1::TopicFailure {
+        topic,
+        reason: error.reason.name().to_owned(),
+        message: error.message,
+    };
+    failures.into_iter().map(convert).collect()
+}
+
 fn progress_to_proto(progress: &BackupProgress) -> v1::BackupProgress {
     v1::BackupProgress {
         partitions_done: progress.partitions_done,
@@ -275,5 +307,7 @@ fn backup_to_proto(backup: BackupSummary) -> v1::Backup {
         groups: backup.groups,
         users: backup.users,
         size_bytes: backup.size_bytes,
+        failed_topics: backup.failed_topics,
+        excluded_topics: backup.excluded_topics,
     }
 }

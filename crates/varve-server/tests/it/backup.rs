@@ -44,12 +44,12 @@ impl Scenario {
     /// Runs a backup that a certain node coordinates, once. Returns whether it has reported success.
     async fn try_back_up_by(&self, number: usize) -> bool {
         let mut backups = BackupServiceClient::new(connect(&self.cluster.member(number).node).await);
-        let request = v1::CreateBackupRequest { store: STORE.to_owned() };
+        let request = v1::CreateBackupRequest { store: STORE.to_owned(), ..Default::default() };
         let Ok(messages) = backups.create_backup(request).await else { return false };
         let mut messages = messages.into_inner();
         while let Ok(Some(message)) = messages.message().await {
-            if message.result.is_some() {
-                return true;
+            if let Some(created) = message.result {
+                return created.failures.is_empty();
             }
         }
         false

@@ -8,11 +8,14 @@ use tonic::Status;
 use varve_api::status::from_status;
 use varve_api::v1;
 use varve_api::v1::backup_service_client::BackupServiceClient;
+use varve_client::admin::BackupOptions;
 use varve_env::store::{StoreFaults, StoreUrl, Stores};
 use varve_server::{NodeConfig, StoreTiming};
 use varve_storage::SEGMENT_BYTES_MIN;
 use varve_types::Reason;
 
+use crate::groups::client;
+use crate::restore::{create_with_record, retry};
 use crate::support::{TOPIC, connect, consume_from, segments, text};
 use crate::test_cluster::{TestCluster, unforwarded, until};
 
@@ -213,4 +216,24 @@ async fn delete(cluster: &TestCluster, topic: &str) {
         (error.as_ref().is_none_or(|error| error.reason == Reason::TopicNotFound), error)
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_missing_object_fails_only_the_backup_of_its_topic() {
+    const BACKUPS: &str = "s3://backups/varve";
+    let cluster = TestCluster::start_with(1, hurry).await;
+    create_remote_topic(&cluster).await;
+    create_with_record(&cluster, "good").await;
+    produce(&cluster, 3, &mut Vec::new()).await;
+    until_moved(&cluster, 1, TOPIC, 1).await;
+    files(&cluster).iter().for_each(|key| cluster.stores.remove(&STORE.parse().unwrap(), key));
+
+    let client = client(&cluster).await;
+    let options = BackupOptions::new().allow_failures();
+    let created = retry(async || client.admin().create_backup_with(BACKUPS, options.clone()).await).await;
+    assert_eq!(created.backup.topics, ["good"]);
+    assert_eq!(Vec::from_iter(created.failures.iter().map(|failure| &failure.topic)), [TOPIC]);
+    let listed = retry(async || client.admin().list_backups(BACKUPS).await).await;
+    assert_eq!(listed.last().unwrap().failed_topics, 1);
+    assert_eq!(retry(async || client.admin().describe_store().await).await.last_backup, None);
 }

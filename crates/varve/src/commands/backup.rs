@@ -1,26 +1,34 @@
 //! Commands that use stores or share files: `varve backup`, `varve restore`, `varve topic branch` and
-//! `varve cluster archive`. The servers do the work; the commands only send requests.
+//! `varve cluster archive`. The servers do the work, except that backups can be read without a cluster.
 
 use std::path::{Component, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueHint};
+use indicatif::ProgressBar;
 use serde::Serialize;
-use serde_json::json;
+use serde_json::{Value, json};
+use tokio::sync::watch;
 use varve_client::ClientError;
-use varve_client::admin::{Admin, Backup, BranchOptions, Progress, RestoreOptions, StoreStatus};
+use varve_client::admin::{
+    Admin, Backup, BackupOptions, BranchOptions, Progress, RestoreOptions, RestoredBackup, StoreStatus,
+    TopicFailure,
+};
 use varve_console::display::position::{TimePosition, parse_time_position};
 use varve_env::store::StoreUrl;
-use varve_types::{Reason, Timestamp, TopicName};
+use varve_server::offline::{BackupProgress, BackupReader, BackupSummary, CloudStores};
+use varve_types::{ApiError, Reason, Timestamp, TopicName};
 
 use super::completion;
 use super::connection::Connection;
 use crate::cli::{ConnectArgs, Verbosity, topic_name};
 use crate::config::settings::REPLICATION_FACTOR_MAX;
-use crate::failure::{Exit, Failure};
+use crate::failure::{Exit, Failure, exit_code};
 use crate::output::Column::{Number, Text};
-use crate::output::{Format, Output, Table, any_format, table_or_json};
-use crate::text::{count, human_bytes, human_duration, number_in, parse_duration, plural, similar_name};
+use crate::output::{Format, Output, Table, any_format, or_dash, print_error, table_or_json};
+use crate::text::{
+    count, human_bytes, human_count, human_duration, number_in, parse_duration, plural, similar_name,
+};
 use crate::time::{format_time, now_ms};
 
 const STORE_HELP: &str = "s3://BUCKET/PREFIX, or a directory such as /mnt/backups";
@@ -28,10 +36,14 @@ const STORE_NOTES: &str = "\
 The servers read and write the store, not this command. Each server needs access to it, and credentials in its environment, such \
 as AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. A directory must be shared by all servers, at the same path. For stores other than \
 Amazon's that speak its protocol, add the endpoint: 's3://BUCKET/PREFIX?endpoint=http://HOST:PORT'.";
+const READ_NOTES: &str = "\
+A server reads the store, with its credentials. With --direct, or if no server answers, this command reads it with the credentials \
+in its own environment, such as AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.";
 
 const BACKUP_EXAMPLES: &str = "\
 Examples:
   varve backup s3://company-backups/varve            upload what is new since the last backup
+  varve backup s3://company-backups/varve --exclude scratch
   varve backup list s3://company-backups/varve
   varve backup verify s3://company-backups/varve
   varve backup prune s3://company-backups/varve --keep 30d";
@@ -44,7 +56,9 @@ Examples:
   varve backup policy s3://company-backups/varve > policy.csv";
 const RESTORE_EXAMPLES: &str = "\
 Examples:
-  varve restore s3://company-backups/varve           all topics, consumer groups and users
+  varve restore s3://company-backups/varve --dry-run   show the plan, and change nothing
+  varve restore s3://company-backups/varve             all topics and consumer groups
+  varve restore s3://company-backups/varve --users     also the users
   varve restore s3://company-backups/varve --topic orders --topic users --replicas 1
   varve restore /mnt/backups --topic orders --as orders-noon --at 2026-12-01T12:00Z";
 const BRANCH_EXAMPLES: &str = "\
@@ -71,6 +85,12 @@ pub(crate) struct BackupArgs {
     /// Takes the store in `varve backup verfy STORE`, so that the error is about the mistyped command.
     #[arg(hide = true, value_name = "MORE", value_parser = |_: &str| Err::<String, _>("use only one store"))]
     _more: Option<String>,
+    /// Back up only this topic; can be repeated. The backup is then partial
+    #[arg(long = "topic", value_name = "TOPIC", value_parser = topic_name, add = completion::topics())]
+    topics: Vec<TopicName>,
+    /// Leave out this topic; can be repeated. The backup is then partial
+    #[arg(long, value_name = "TOPIC", value_parser = topic_name, add = completion::topics())]
+    exclude: Vec<TopicName>,
     /// Output format
     #[arg(short, long, default_value = "table", value_name = "FORMAT", value_parser = table_or_json())]
     output: Format,
@@ -91,9 +111,40 @@ enum BackupCommand {
     Policy(PolicyArgs),
 }
 
+/// Chooses who reads a store.
+#[derive(Debug, Args)]
+struct ReaderArgs {
+    /// Read the store from this machine, without a cluster [default: only if no server answers]
+    #[arg(long)]
+    direct: bool,
+    #[command(flatten)]
+    connect: ConnectArgs,
+}
+
+/// Who reads a store.
+enum Reader {
+    Cluster(Connection),
+    Direct(BackupReader),
+}
+
+impl ReaderArgs {
+    async fn open(&self, store: &StoreUrl, verbosity: Verbosity) -> Result<Reader, Failure> {
+        if !self.direct {
+            match Connection::open(&self.connect).await {
+                Err(failure) if failure.exit == Exit::Unavailable => {
+                    verbosity.status(&format!("{}; reading {store} from this machine", failure.message));
+                }
+                opened => return opened.map(Reader::Cluster),
+            }
+        }
+        let reader = BackupReader::open(&CloudStores::default(), store);
+        reader.map(Reader::Direct).map_err(|error| direct_failure(&format!("open {store}"), &error))
+    }
+}
+
 /// Arguments of `backup list`.
 #[derive(Debug, Args)]
-#[command(after_help = STORE_NOTES)]
+#[command(after_help = READ_NOTES)]
 struct ListArgs {
     #[arg(help = STORE_HELP, value_parser = parse_store, value_hint = ValueHint::DirPath)]
     store: StoreUrl,
@@ -101,12 +152,12 @@ struct ListArgs {
     #[arg(short, long, default_value = "table", value_name = "FORMAT", value_parser = any_format())]
     output: Format,
     #[command(flatten)]
-    connect: ConnectArgs,
+    reader: ReaderArgs,
 }
 
 /// Arguments of `backup verify`.
 #[derive(Debug, Args)]
-#[command(after_help = STORE_NOTES)]
+#[command(after_help = READ_NOTES)]
 struct VerifyArgs {
     #[arg(help = STORE_HELP, value_parser = parse_store, value_hint = ValueHint::DirPath)]
     store: StoreUrl,
@@ -117,7 +168,7 @@ struct VerifyArgs {
     #[arg(short, long, default_value = "table", value_name = "FORMAT", value_parser = table_or_json())]
     output: Format,
     #[command(flatten)]
-    connect: ConnectArgs,
+    reader: ReaderArgs,
 }
 
 /// Arguments of `backup prune`.
@@ -144,7 +195,7 @@ struct PruneArgs {
 
 /// Arguments of `backup policy`.
 #[derive(Debug, Args)]
-#[command(before_help = POLICY_EXAMPLES, after_help = STORE_NOTES)]
+#[command(before_help = POLICY_EXAMPLES, after_help = READ_NOTES)]
 struct PolicyArgs {
     #[arg(help = STORE_HELP, value_parser = parse_store, value_hint = ValueHint::DirPath)]
     store: StoreUrl,
@@ -152,7 +203,7 @@ struct PolicyArgs {
     #[arg(long, value_name = "ID")]
     backup: Option<String>,
     #[command(flatten)]
-    connect: ConnectArgs,
+    reader: ReaderArgs,
 }
 
 /// Arguments of `restore`.
@@ -167,6 +218,9 @@ pub(crate) struct RestoreArgs {
     /// Restore only this topic; can be repeated
     #[arg(long = "topic", value_name = "TOPIC", value_parser = topic_name)]
     topics: Vec<TopicName>,
+    /// Leave out this topic; can be repeated
+    #[arg(long, value_name = "TOPIC", value_parser = topic_name, conflicts_with = "topics")]
+    exclude: Vec<TopicName>,
     /// New name of the topic
     #[arg(long = "as", value_name = "NAME", value_parser = topic_name, requires = "topics")]
     rename: Option<TopicName>,
@@ -174,6 +228,13 @@ pub(crate) struct RestoreArgs {
     #[arg(short, long, alias = "replication-factor", value_name = "N")]
     #[arg(value_parser = number_in(1..=REPLICATION_FACTOR_MAX))]
     replicas: Option<u32>,
+    /// Also create the users of the backup. Anybody who can write to the store can have added one: check them with
+    /// --dry-run
+    #[arg(long)]
+    users: bool,
+    /// Only show what would be restored
+    #[arg(long)]
+    dry_run: bool,
     #[command(flatten)]
     records: RecordArgs,
     /// Output format
@@ -238,6 +299,9 @@ struct BackupRow {
     start_time: String,
     topic_count: u64,
     topics: Vec<String>,
+    is_partial: bool,
+    failed_topics: u64,
+    excluded_topics: u64,
     partitions: u64,
     groups: u64,
     users: u64,
@@ -252,11 +316,47 @@ impl BackupRow {
             start_time: format_time(backup.start_time.get()),
             topic_count: backup.topic_count,
             topics: backup.topics,
+            is_partial: backup.failed_topics > 0 || backup.excluded_topics > 0,
+            failed_topics: backup.failed_topics,
+            excluded_topics: backup.excluded_topics,
             partitions: backup.partitions,
             groups: backup.groups,
             users: backup.users,
             size_bytes: backup.size_bytes,
         }
+    }
+
+    fn of_summary(backup: BackupSummary) -> Self {
+        Self {
+            id: backup.id,
+            cluster_id: backup.cluster,
+            start_time: format_time(backup.started.get()),
+            topic_count: backup.topics.len() as u64,
+            topics: backup.topics,
+            is_partial: backup.failed_topics > 0 || backup.excluded_topics > 0,
+            failed_topics: backup.failed_topics,
+            excluded_topics: backup.excluded_topics,
+            partitions: backup.partitions,
+            groups: backup.groups,
+            users: backup.users,
+            size_bytes: backup.size_bytes,
+        }
+    }
+
+    /// Whether it has all topics, in words.
+    fn state(&self) -> String {
+        let topics = |number| count(number, "topic");
+        match (self.failed_topics, self.excluded_topics) {
+            (0, 0) => "complete".to_owned(),
+            (failed, 0) => format!("partial: {} failed", topics(failed)),
+            (0, excluded) => format!("partial: {} excluded", topics(excluded)),
+            (failed, excluded) => format!("partial: {} failed, {excluded} excluded", topics(failed)),
+        }
+    }
+
+    /// Its id, with its state if it is partial.
+    fn label(&self) -> String {
+        if self.is_partial { format!("{} ({})", self.id, self.state()) } else { self.id.clone() }
     }
 }
 
@@ -271,7 +371,7 @@ pub(crate) async fn run(args: BackupArgs, verbosity: Verbosity) -> Result<(), Fa
         Some(BackupCommand::List(args)) => list(args, verbosity).await,
         Some(BackupCommand::Verify(args)) => verify(args, verbosity).await,
         Some(BackupCommand::Prune(args)) => prune(args).await,
-        Some(BackupCommand::Policy(args)) => policy(args).await,
+        Some(BackupCommand::Policy(args)) => policy(args, verbosity).await,
         None => create(args, verbosity).await,
     }
 }
@@ -279,8 +379,16 @@ pub(crate) async fn run(args: BackupArgs, verbosity: Verbosity) -> Result<(), Fa
 async fn create(args: BackupArgs, verbosity: Verbosity) -> Result<(), Failure> {
     let store = args.store.expect("the store is required without a subcommand");
     let connection = Connection::open(&args.connect).await?;
-    let created =
-        with_progress(&connection, verbosity, async |admin| admin.create_backup(store.as_str()).await);
+    let mut options = BackupOptions::new().allow_failures();
+    for topic in &args.topics {
+        options = options.topic(topic.as_str());
+    }
+    for topic in &args.exclude {
+        options = options.exclude(topic.as_str());
+    }
+    let created = with_progress(&connection, verbosity, async |admin| {
+        admin.create_backup_with(store.as_str(), options).await
+    });
     let created = created.await.map_err(|error| {
         let failure = connection.failure(format!("back up to {store}"), &error);
         match error.may_have_happened() {
@@ -291,9 +399,10 @@ async fn create(args: BackupArgs, verbosity: Verbosity) -> Result<(), Failure> {
     let backup = BackupRow::new(created.backup);
     let json = json!({
         "backup": backup, "uploaded_files": created.uploaded_files, "uploaded_bytes": created.uploaded_bytes,
+        "failures": failures_json(&created.failures),
     });
-    Output::new().print(args.output, &json, |out| {
-        out.line(&format!("created backup {} in {store}", backup.id))?;
+    let printed = Output::new().print(args.output, &json, |out| {
+        out.line(&format!("created backup {} in {store}", backup.label()))?;
         out.line(&format!(
             "{}, {}, {}; uploaded {} of {}",
             count(backup.topic_count, "topic"),
@@ -302,16 +411,30 @@ async fn create(args: BackupArgs, verbosity: Verbosity) -> Result<(), Failure> {
             human_bytes(created.uploaded_bytes),
             human_bytes(backup.size_bytes),
         ))
-    })
+    });
+    let hint = "the backup has the other topics; the next run does not upload the same records twice";
+    report_failures("back up", &created.failures, hint).and(printed)
 }
 
 async fn list(args: ListArgs, verbosity: Verbosity) -> Result<(), Failure> {
     let store = &args.store;
-    let connection = Connection::open(&args.connect).await?;
-    let backups = connection.client.admin().list_backups(store.as_str()).await;
-    let backups =
-        backups.map_err(|error| read_failure(&connection, format!("list the backups in {store}"), &error))?;
-    let rows: Vec<BackupRow> = backups.into_iter().map(BackupRow::new).collect();
+    let action = format!("list the backups in {store}");
+    let rows: Vec<BackupRow> = match args.reader.open(store, verbosity).await? {
+        Reader::Cluster(connection) => {
+            let backups = connection.client.admin().list_backups(store.as_str()).await;
+            let backups = backups.map_err(|error| read_failure(&connection, action, &error))?;
+            backups.into_iter().map(BackupRow::new).collect()
+        }
+        Reader::Direct(reader) => {
+            let backups = reader.list().await.map_err(|error| direct_failure(&action, &error))?;
+            // The directory may exist only on the servers.
+            if backups.is_empty() && !args.reader.direct {
+                let message = format!("no server answers, and this machine sees no backups in {store}");
+                return Err(Failure::new(Exit::Unavailable, message));
+            }
+            backups.into_iter().map(BackupRow::of_summary).collect()
+        }
+    };
     let columns = [
         Text("BACKUP"),
         Text("STARTED"),
@@ -320,6 +443,7 @@ async fn list(args: ListArgs, verbosity: Verbosity) -> Result<(), Failure> {
         Number("USERS"),
         Number("SIZE"),
         Text("CLUSTER"),
+        Text("STATE"),
     ];
     Output::new().print_table(args.output, &rows, &columns, |row| {
         [
@@ -330,6 +454,7 @@ async fn list(args: ListArgs, verbosity: Verbosity) -> Result<(), Failure> {
             row.users.to_string(),
             human_bytes(row.size_bytes),
             row.cluster_id.clone(),
+            row.state(),
         ]
     })?;
     if rows.is_empty() && args.output == Format::Table {
@@ -340,26 +465,46 @@ async fn list(args: ListArgs, verbosity: Verbosity) -> Result<(), Failure> {
 
 async fn verify(args: VerifyArgs, verbosity: Verbosity) -> Result<(), Failure> {
     let store = &args.store;
-    let connection = Connection::open(&args.connect).await?;
-    let verified = with_progress(&connection, verbosity, async |admin| {
-        admin.verify_backup(store.as_str(), args.backup.as_deref()).await
-    });
-    let verified = verified
-        .await
-        .map_err(|error| read_failure(&connection, format!("verify the backup in {store}"), &error))?;
-    let backup = BackupRow::new(verified.backup);
-    let problems = &verified.problems;
-    let json = json!({
-        "backup": backup, "files": verified.files, "size_bytes": verified.size_bytes, "problems": problems,
-    });
+    let id = args.backup.as_deref();
+    let action = format!("verify the backup in {store}");
+    let (backup, files, size_bytes, problems) = match args.reader.open(store, verbosity).await? {
+        Reader::Cluster(connection) => {
+            let verified = with_progress(&connection, verbosity, async |admin| {
+                admin.verify_backup(store.as_str(), id).await
+            });
+            let verified = verified.await.map_err(|error| read_failure(&connection, action, &error))?;
+            (BackupRow::new(verified.backup), verified.files, verified.size_bytes, verified.problems)
+        }
+        Reader::Direct(reader) => {
+            let bar = progress_bar(verbosity);
+            let (report, mut progress) = watch::channel(BackupProgress::default());
+            let show = async {
+                while progress.changed().await.is_ok() {
+                    let now = *progress.borrow();
+                    show_progress(
+                        &bar,
+                        (now.partitions_done, now.partitions_total),
+                        (now.bytes_done, now.bytes_total),
+                    );
+                }
+            };
+            // The end of the verification closes the channel.
+            let verify = async move {
+                let verified = reader.verify(id, &report).await;
+                drop(report);
+                verified
+            };
+            let (verified, ()) = tokio::join!(verify, show);
+            bar.finish_and_clear();
+            let verified = verified.map_err(|error| direct_failure(&action, &error))?;
+            (BackupRow::of_summary(verified.backup), verified.files, verified.bytes, verified.problems)
+        }
+    };
+    let json = json!({"backup": backup, "files": files, "size_bytes": size_bytes, "problems": problems});
     let printed = Output::new().print(args.output, &json, |out| {
         if problems.is_empty() {
-            let files = count(verified.files, "file");
-            out.line(&format!(
-                "backup {} is intact: {files}, {}",
-                backup.id,
-                human_bytes(verified.size_bytes)
-            ))?;
+            let files = count(files, "file");
+            out.line(&format!("backup {} is intact: {files}, {}", backup.label(), human_bytes(size_bytes)))?;
         }
         problems.iter().try_for_each(|problem| out.line(problem))
     });
@@ -397,12 +542,17 @@ async fn prune(args: PruneArgs) -> Result<(), Failure> {
     })
 }
 
-async fn policy(args: PolicyArgs) -> Result<(), Failure> {
+async fn policy(args: PolicyArgs, verbosity: Verbosity) -> Result<(), Failure> {
     let store = &args.store;
-    let connection = Connection::open(&args.connect).await?;
-    let policy = connection.client.admin().backup_policy(store.as_str(), args.backup.as_deref()).await;
-    let policy =
-        policy.map_err(|error| read_failure(&connection, format!("read the policy in {store}"), &error))?;
+    let id = args.backup.as_deref();
+    let action = format!("read the policy in {store}");
+    let policy = match args.reader.open(store, verbosity).await? {
+        Reader::Cluster(connection) => {
+            let policy = connection.client.admin().backup_policy(store.as_str(), id).await;
+            policy.map_err(|error| read_failure(&connection, action, &error))?
+        }
+        Reader::Direct(reader) => reader.policy(id).await.map_err(|error| direct_failure(&action, &error))?,
+    };
     let policy = policy.ok_or_else(|| {
         Failure::new(Exit::NotFound, "the backup has no policy, because its server had none")
     })?;
@@ -425,7 +575,7 @@ pub(crate) async fn restore(args: RestoreArgs, verbosity: Verbosity) -> Result<(
         let failure = read_failure(&connection, format!("restore from {store}"), &error);
         match error.reason() {
             Some(Reason::TopicExists) => failure.hint(
-                "select other topics with --topic, use another name with --topic TOPIC --as NAME, or delete the topic",
+                "leave it out with --exclude, use another name with --topic TOPIC --as NAME, or delete the topic",
             ),
             Some(Reason::TopicNotFound) => {
                 failure.hint("`varve backup list STORE -o json` shows the topics of each backup")
@@ -434,50 +584,112 @@ pub(crate) async fn restore(args: RestoreArgs, verbosity: Verbosity) -> Result<(
             _ => failure,
         }
     })?;
-    let topics = restored.topics.iter().map(|topic| {
-        json!({
-            "name": topic.name, "backup": topic.backup, "partitions": topic.partitions,
-            "size_bytes": topic.size_bytes, "existed": topic.existed,
-        })
-    });
-    let json = json!({
-        "topics": topics.collect::<Vec<_>>(), "groups": restored.groups, "users": restored.users,
-        "warnings": restored.warnings,
-    });
-    Output::new().print(args.output, &json, |out| {
-        let mut table =
-            Table::new(&[Text("TOPIC"), Number("PARTITIONS"), Number("SIZE"), Text("BACKUP"), Text("STATE")]);
-        for topic in &restored.topics {
-            table.row([
-                topic.name.clone(),
-                topic.partitions.to_string(),
-                human_bytes(topic.size_bytes),
-                topic.backup.clone(),
-                (if topic.existed { "restored earlier" } else { "restored" }).to_owned(),
-            ]);
-        }
-        table.write(out)
-    })?;
+    let json = restored_json(&restored, args.dry_run);
+    let printed = Output::new().print(args.output, &json, |out| write_restored(out, &restored, args.dry_run));
     verbosity.status(&format!(
-        "restored {}, {} and {}",
+        "{} {}, {} and {}",
+        if args.dry_run { "would restore" } else { "restored" },
         plural(restored.topics.len(), "topic"),
         count(restored.groups, "consumer group"),
-        count(restored.users, "user"),
+        plural(restored.users.len(), "user"),
     ));
-    if restored.topics.iter().any(|topic| topic.size_bytes > 0) {
+    if !args.dry_run && restored.topics.iter().any(|topic| topic.size_bytes > 0) {
         verbosity.status(
             "the topics can be used now, while the servers copy their records; keep the backup until `varve cluster \
              archive` shows that nothing is left to restore",
         );
     }
     print_warnings(&restored.warnings, verbosity);
-    Ok(())
+    let hint =
+        "the same command continues the restore; --topic TOPIC --backup ID takes a topic from another backup";
+    report_failures("restore", &restored.failures, hint).and(printed)
+}
+
+fn restored_json(restored: &RestoredBackup, dry_run: bool) -> Value {
+    let time = |time: Option<Timestamp>| time.map(|time| format_time(time.get()));
+    let topics = restored.topics.iter().map(|topic| {
+        json!({
+            "name": topic.name, "backup": topic.backup, "partitions": topic.partitions, "records": topic.records,
+            "first_time": time(topic.first_time), "last_time": time(topic.last_time),
+            "size_bytes": topic.size_bytes, "existed": topic.existed,
+        })
+    });
+    json!({
+        "topics": topics.collect::<Vec<_>>(), "failures": failures_json(&restored.failures), "groups": restored.groups,
+        "users": restored.users, "skipped_users": restored.skipped_users, "warnings": restored.warnings,
+        "dry_run": dry_run,
+    })
+}
+
+/// Writes the plan of a restore: its topics and users.
+fn write_restored(out: &mut Output, restored: &RestoredBackup, dry_run: bool) -> Result<(), Failure> {
+    let state = if dry_run { "to restore" } else { "restored" };
+    let time = |time: Option<Timestamp>| or_dash(time.map(|time| format_time(time.get())));
+    let mut table = Table::new(&[
+        Text("TOPIC"),
+        Text("BACKUP"),
+        Number("PARTITIONS"),
+        Number("RECORDS"),
+        Number("SIZE"),
+        Text("FIRST"),
+        Text("LAST"),
+        Text("STATE"),
+    ]);
+    for topic in &restored.topics {
+        table.row([
+            topic.name.clone(),
+            topic.backup.clone(),
+            topic.partitions.to_string(),
+            human_count(topic.records),
+            human_bytes(topic.size_bytes),
+            time(topic.first_time),
+            time(topic.last_time),
+            (if topic.existed { "restored earlier" } else { state }).to_owned(),
+        ]);
+    }
+    table.write(out)?;
+    if restored.users.is_empty() && restored.skipped_users.is_empty() {
+        return Ok(());
+    }
+    let mut table = Table::new(&[Text("USER"), Text("STATE")]);
+    for name in &restored.users {
+        table.row([name.clone(), state.to_owned()]);
+    }
+    for name in &restored.skipped_users {
+        table.row([name.clone(), "not restored without --users".to_owned()]);
+    }
+    out.line("")?;
+    table.write(out)
+}
+
+fn failures_json(failures: &[TopicFailure]) -> Vec<Value> {
+    let convert = |TopicFailure { topic, error, .. }: &TopicFailure| json!({"topic": topic, "reason": error.reason.name(), "message": error.message});
+    failures.iter().map(convert).collect()
+}
+
+/// Prints an error for each topic that has failed, and fails with the exit code of the first.
+fn report_failures(verb: &str, failures: &[TopicFailure], hint: &str) -> Result<(), Failure> {
+    let Some(first) = failures.first() else { return Ok(()) };
+    for TopicFailure { topic, error, .. } in failures {
+        print_error(&format!("cannot {verb} topic {topic}: {error}"), None);
+    }
+    let message = format!("{} failed", plural(failures.len(), "topic"));
+    Err(Failure::new(exit_code(first.error.reason), message).hint(hint))
 }
 
 fn restore_options(args: &RestoreArgs) -> RestoreOptions {
-    let mut options = RestoreOptions::new();
+    let mut options = RestoreOptions::new().allow_failures();
     for topic in &args.topics {
         options = options.topic(topic.as_str());
+    }
+    for topic in &args.exclude {
+        options = options.exclude(topic.as_str());
+    }
+    if args.users {
+        options = options.users();
+    }
+    if args.dry_run {
+        options = options.dry_run();
     }
     if let Some(id) = &args.backup {
         options = options.backup(id);
@@ -589,25 +801,33 @@ async fn with_progress<T>(
     verbosity: Verbosity,
     call: impl AsyncFnOnce(Admin<'_>) -> T,
 ) -> T {
-    let bar = verbosity.progress_bar(None, "{elapsed} {wide_bar} {msg}");
-    let report = |progress: Progress| {
-        let Progress { partitions_done, partitions_total, bytes_done, bytes_total, .. } = progress;
-        let mut message = format!("{partitions_done}/{partitions_total} partitions");
-        let (done, total) = match bytes_total {
-            0 => (partitions_done, partitions_total),
-            _ => {
-                message += &format!(", {} of {}", human_bytes(bytes_done), human_bytes(bytes_total));
-                (bytes_done, bytes_total)
-            }
-        };
-        // A bar of length 0 would be full.
-        bar.set_length(total.max(1));
-        bar.set_position(done);
-        bar.set_message(message);
+    let bar = progress_bar(verbosity);
+    let report = |now: Progress| {
+        show_progress(&bar, (now.partitions_done, now.partitions_total), (now.bytes_done, now.bytes_total));
     };
     let result = call(connection.client.admin().on_progress(&report)).await;
     bar.finish_and_clear();
     result
+}
+
+fn progress_bar(verbosity: Verbosity) -> ProgressBar {
+    verbosity.progress_bar(None, "{elapsed} {wide_bar} {msg}")
+}
+
+/// Each pair has the finished part and the total.
+fn show_progress(bar: &ProgressBar, partitions: (u64, u64), bytes: (u64, u64)) {
+    let mut message = format!("{}/{} partitions", partitions.0, partitions.1);
+    let (done, total) = match bytes {
+        (_, 0) => partitions,
+        (done, total) => {
+            message += &format!(", {} of {}", human_bytes(done), human_bytes(total));
+            bytes
+        }
+    };
+    // A bar of length 0 would be full.
+    bar.set_length(total.max(1));
+    bar.set_position(done);
+    bar.set_message(message);
 }
 
 fn print_warnings(warnings: &[String], verbosity: Verbosity) {
@@ -621,6 +841,12 @@ fn read_failure(connection: &Connection, action: String, error: &ClientError) ->
         Some(Reason::DataLoss) => failure.hint("`varve backup verify STORE --backup ID` checks each backup"),
         _ => failure,
     }
+}
+
+/// Converts an error of this program's own access to a store.
+fn direct_failure(action: &str, error: &ApiError) -> Failure {
+    Failure::new(exit_code(error.reason), format!("cannot {action}: {error}"))
+        .hint("this command has read the store itself, with the files and credentials of this machine")
 }
 
 /// Parses the address of a store. A relative directory becomes absolute. It needs a `/`, so that a bucket without its

@@ -76,9 +76,18 @@ fn a_lost_server_is_restored_from_a_directory() {
     assert!(server.run(&["backup", "verify", store]).ok().text().contains("is intact"));
     server.run(&["backup", "policy", store]).fails(5, "no policy");
     server.run(&["restore", store]).fails(6, "TOPIC_EXISTS");
+    let mut without_cluster = server.varve(&["backup", "list", store]);
     drop(server);
+    assert!(run(&mut without_cluster).ok().text().contains("complete"));
+    assert!(run(&mut varve(&["backup", "verify", store, "--direct"])).ok().text().contains("is intact"));
 
     let server = Server::temporary();
+    let plan = json_of(server.varve(&["restore", store, "--dry-run"]));
+    assert_eq!(
+        (&plan["topics"][0]["backup"], &plan["topics"][0]["records"]),
+        (&last["backup"]["id"], &json!(4))
+    );
+    server.run(&["topic", "describe", "orders"]).fails(5, "does not exist");
     let records = |topic: &str| server.run(&["consume", topic]).ok().text().to_owned();
     server.run(&["restore", store, "--topic", "order"]).fails(5, "order");
     server
@@ -100,7 +109,11 @@ fn a_lost_server_is_restored_from_a_directory() {
     for file in fs::read_dir(path.join("files")).unwrap() {
         fs::write(file.unwrap().path(), "damaged").unwrap();
     }
+    server.run(&["backup", "verify", store, "--direct"]).fails(9, "is damaged");
+    assert!(!path.join("damaged").exists(), "only servers write to the store");
     server.run(&["backup", "verify", store]).fails(9, "is damaged");
+    let partial = server.run(&["backup", store, "--topic", "noon", "--topic", "gone"]).fails(5, "topic gone");
+    assert!(partial.text().contains("partial: 1 topic excluded"), "{}", partial.text());
 
     server.run(&["topic", "branch", "order", "test"]).fails(5, "topic order does not exist");
     server.run(&["topic", "branch", "orders", "noon"]).fails(6, "TOPIC_EXISTS");
