@@ -7,7 +7,9 @@
 use crate::produce::Outcome;
 use crate::{Acks, Partition, Produce, ProduceError, Produced, ReadError};
 use bytes::Bytes;
-use varve_storage::{BoundedRead, EndState, OpenTransaction, ProducerStatus, StoredBatch, gap_marker};
+use varve_storage::{
+    BoundedRead, EndState, OpenTransaction, ProducerStatus, StoredBatch, TransactionLimits, gap_marker,
+};
 use varve_types::{Batch, Marker, Offset, ProducerEpoch, ProducerId, TransactionNumber, TransactionOutcome};
 
 impl Partition {
@@ -76,7 +78,7 @@ impl Partition {
     /// Otherwise the partition will refuse new transactions.
     #[must_use]
     pub fn has_many_aborts(&self) -> bool {
-        self.group().applied_transactions().0.has_many_aborts()
+        self.group().applied_transactions().0.has_many_aborts(self.log().transaction_limits())
     }
 
     /// Ends a transaction in this partition. Returns once its marker is committed, whether this call or an earlier one has
@@ -151,7 +153,11 @@ pub(crate) fn check_marker(end: &EndState, marker: Marker, produce: &Produce) ->
 }
 
 /// Checks that a new batch is transactional exactly if its producer's transaction is open here, or may begin.
-pub(crate) fn check_transaction(end: &EndState, produce: &Produce) -> Result<(), ProduceError> {
+pub(crate) fn check_transaction(
+    end: &EndState,
+    produce: &Produce,
+    limits: TransactionLimits,
+) -> Result<(), ProduceError> {
     let Some((id, epoch, _)) = produce.batch.producer() else { return Ok(()) };
     let is_transactional = produce.batch.is_transactional();
     // A batch with a number can be so late that the next transaction is open.
@@ -168,7 +174,7 @@ pub(crate) fn check_transaction(end: &EndState, produce: &Produce) -> Result<(),
         _ if is_late => Err(ProduceError::TransactionNotOpen { id }),
         Some(_) => Ok(()),
         None if produce.transaction.is_none() => Err(ProduceError::TransactionNotOpen { id }),
-        None if !end.transactions.has_room() => Err(ProduceError::TooManyTransactions),
+        None if !end.transactions.has_room(limits) => Err(ProduceError::TooManyTransactions),
         None => Ok(()),
     }
 }

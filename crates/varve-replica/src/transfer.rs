@@ -350,7 +350,8 @@ impl Partition {
         let (manifest, log_start) = self.group().applied_archive();
         let (transactions, stable_end) = self.group().applied_transactions();
         let tail = manifest.end().max(log_start)..stable_end;
-        if let Some(target) = transactions.archive_target().filter(|target| *target <= stable_end) {
+        let limits = self.log().transaction_limits();
+        if let Some(target) = transactions.archive_target(limits).filter(|target| *target <= stable_end) {
             return Ok(Some(Move::TailToDisks(tail.start..target)));
         }
         let files = manifest.files_from(log_start);

@@ -1,5 +1,7 @@
 //! Settings and fixed limits.
 
+use crate::transactions::{ABORTED_MAX, OPEN_MAX};
+
 /// Minimum size of a segment in bytes, including header and checkpoint. Small segments are useful in tests.
 pub const SEGMENT_BYTES_MIN: u64 = 64 * 1024;
 /// Maximum size of a segment in bytes. A start after a crash reads the whole last segment.
@@ -31,6 +33,8 @@ pub struct StorageConfig {
     /// quarters. The rest is for votes, trims and the controller. If a write of a log finds no space, the storage stops
     /// ([`StopReason`](crate::StopReason)).
     pub reserve_bytes: u64,
+    /// Limits of the transactions in each partition.
+    pub transactions: TransactionLimits,
 }
 
 impl Default for StorageConfig {
@@ -41,7 +45,26 @@ impl Default for StorageConfig {
             read_files_max: 256,
             write_files_max: 4096,
             reserve_bytes: 64 * 1024 * 1024,
+            transactions: TransactionLimits::default(),
         }
+    }
+}
+
+/// Limits of the transactions in a partition. Only its leader checks them, so the replicas may have different ones. The
+/// defaults of the two maximums are also the highest valid values: they keep a checkpoint within one frame.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TransactionLimits {
+    /// Maximum number of open transactions.
+    pub open_max: usize,
+    /// Maximum number of aborted transactions in the tail, if all open ones were aborted.
+    pub aborted_max: usize,
+    /// From this number of aborted transactions on, the oldest records should move to the archive. 1 to `aborted_max`.
+    pub archive_threshold: usize,
+}
+
+impl Default for TransactionLimits {
+    fn default() -> Self {
+        Self { open_max: OPEN_MAX, aborted_max: ABORTED_MAX, archive_threshold: ABORTED_MAX / 4 }
     }
 }
 

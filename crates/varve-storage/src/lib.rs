@@ -53,7 +53,7 @@ pub use archive_scan::ArchivePart;
 pub use checkpoint::{EndState, StoredMembership};
 pub use config::{
     BODY_BYTES_MAX, PartitionConfig, Retention, SEGMENT_AGE_PARTS, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN,
-    StorageConfig, WRITERS_MAX,
+    StorageConfig, TransactionLimits, WRITERS_MAX,
 };
 pub use entry::{Entry, EntryKind, LogId};
 pub use error::{

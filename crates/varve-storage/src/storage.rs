@@ -10,10 +10,11 @@ use crate::pool::Pool;
 use crate::segment::SegmentName;
 use crate::shared::Shared;
 use crate::space::Headroom;
+use crate::transactions::{ABORTED_MAX, OPEN_MAX};
 use crate::writer_queue::WriterQueue;
 use crate::{
     FileError, OpenError, PartitionConfig, PartitionLog, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, StopReason,
-    StorageConfig, VoteStore, WRITERS_MAX, removal,
+    StorageConfig, TransactionLimits, VoteStore, WRITERS_MAX, removal,
 };
 use bytes::{Buf, Bytes};
 use futures::FutureExt;
@@ -69,6 +70,7 @@ impl Storage {
     /// If another process uses it, a necessary file is damaged, or a file operation fails.
     pub fn open(env: &Env, dir: &Path, config: StorageConfig) -> Result<Self, OpenError> {
         check_setting("writers", config.writers as u64, 1, WRITERS_MAX as u64, "1 to 64")?;
+        check_transaction_limits(config.transactions)?;
         env.disk.create_dir_all(dir).map_err(|e| FileError::new("create", dir, e))?;
         let lock_path = dir.join(LOCK_FILE);
         let lock = env.disk.try_lock(&lock_path).map_err(|error| match error.kind() {
@@ -707,6 +709,13 @@ pub(crate) fn partition_name(id: PartitionId) -> String {
 pub(crate) fn parse_partition(name: &str) -> Option<PartitionId> {
     let id = PartitionId::new(name.parse().ok()?);
     (partition_name(id) == name).then_some(id)
+}
+
+fn check_transaction_limits(limits: TransactionLimits) -> Result<(), OpenError> {
+    let aborted_max = limits.aborted_max as u64;
+    check_setting("open_max", limits.open_max as u64, 1, OPEN_MAX as u64, "1 to 8192")?;
+    check_setting("aborted_max", aborted_max, 1, ABORTED_MAX as u64, "1 to 32768")?;
+    check_setting("archive_threshold", limits.archive_threshold as u64, 1, aborted_max, "1 to aborted_max")
 }
 
 fn check_partition_config(config: &PartitionConfig) -> Result<(), OpenError> {

@@ -1,6 +1,6 @@
 //! [`Transactions`]: the open and the aborted transactions of a partition, and their encoding in checkpoints.
 
-use crate::Entry;
+use crate::{Entry, TransactionLimits};
 use bytes::{Buf, BufMut, Bytes};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,12 +9,10 @@ use varve_types::{
     Batch, Marker, Offset, ProducerEpoch, ProducerId, Timestamp, TransactionNumber, TransactionOutcome,
 };
 
-/// The maximum number of open transactions in a partition.
+/// Maximum for [`TransactionLimits::open_max`].
 pub(crate) const OPEN_MAX: usize = 8192;
-/// The maximum number of aborted transactions in a tail, if all open ones were aborted.
+/// Maximum for [`TransactionLimits::aborted_max`].
 pub(crate) const ABORTED_MAX: usize = 32_768;
-/// From this number of aborted transactions on, the oldest records should move to the archive.
-const ABORTED_MANY: usize = ABORTED_MAX / 4;
 
 const OPEN_BYTES: usize = 8 + 2 + 8 + 8;
 const ABORTED_BYTES: usize = 8 + 8 + 8;
@@ -58,10 +56,10 @@ impl Transactions {
         self.open.get(&producer)
     }
 
-    /// Whether another transaction may begin. The limits keep a checkpoint within one frame.
+    /// Whether another transaction may begin.
     #[must_use]
-    pub fn has_room(&self) -> bool {
-        self.open.len() < OPEN_MAX && self.open.len() + self.aborted.len() < ABORTED_MAX
+    pub fn has_room(&self, limits: TransactionLimits) -> bool {
+        self.open.len() < limits.open_max && self.open.len() + self.aborted.len() < limits.aborted_max
     }
 
     /// The number of markers after the last batch of a producer.
@@ -72,14 +70,14 @@ impl Transactions {
 
     /// Whether so many transactions were aborted that [`Transactions::archive_target`] returns an offset.
     #[must_use]
-    pub fn has_many_aborts(&self) -> bool {
-        self.aborted.len() >= ABORTED_MANY
+    pub fn has_many_aborts(&self, limits: TransactionLimits) -> bool {
+        !self.aborted.is_empty() && self.aborted.len() >= limits.archive_threshold
     }
 
     /// If there are many aborted transactions, the end of an archive that makes half of them unnecessary.
     #[must_use]
-    pub fn archive_target(&self) -> Option<Offset> {
-        if !self.has_many_aborts() {
+    pub fn archive_target(&self, limits: TransactionLimits) -> Option<Offset> {
+        if !self.has_many_aborts(limits) {
             return None;
         }
         let mut markers: Vec<Offset> = self.aborted.keys().map(|(_, marker)| *marker).collect();
@@ -293,13 +291,14 @@ pub(crate) mod tests {
     #[test]
     fn many_aborts_ask_for_an_archive_that_ends_the_need() {
         let mut state = EndState::default();
-        while state.transactions.archive_target().is_none() {
+        let limits = TransactionLimits::default();
+        while state.transactions.archive_target(limits).is_none() {
             append(&mut state, records(1));
             append(&mut state, marker(1, TransactionOutcome::Abort));
         }
-        assert!(state.transactions.has_room());
-        let target = state.transactions.archive_target().unwrap();
+        assert!(state.transactions.has_room(limits));
+        let target = state.transactions.archive_target(limits).unwrap();
         state.transactions.forget_before(target);
-        assert_eq!(state.transactions.aborted.len(), ABORTED_MANY / 2 - 1);
+        assert_eq!(state.transactions.aborted.len(), limits.archive_threshold / 2 - 1);
     }
 }

@@ -23,7 +23,7 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::Instant;
 use varve_env::LogLimiter;
 use varve_env::telemetry::Stage;
-use varve_storage::{EndState, Entry, LogId, PartitionLog, ProducerCheck};
+use varve_storage::{EndState, Entry, LogId, PartitionLog, ProducerCheck, TransactionLimits};
 use varve_types::{Batch, Index, NodeId, Offset, Term, Timestamp};
 
 /// How long rejected proposals are retried before their callers get `NotLeader`.
@@ -197,8 +197,9 @@ impl Proposer {
         };
         let append_time = self.append_time();
         let producers_max = self.producers_max;
+        let limits = self.group.log().transaction_limits();
         let end = self.end();
-        match check_batch(end, &proposal.produce) {
+        match check_batch(end, &proposal.produce, limits) {
             Ok(None) => {}
             Ok(Some(duplicate)) => return proposal.answer(duplicate),
             Err(error) => {
@@ -321,7 +322,11 @@ impl Proposer {
 
 /// Checks a batch against the state at the end of the log: its producer, its transaction, and its expected offset.
 /// Returns the answer to a duplicate, and `None` for a batch that may be appended.
-fn check_batch(end: &EndState, produce: &Produce) -> Result<Option<Outcome>, ProduceError> {
+fn check_batch(
+    end: &EndState,
+    produce: &Produce,
+    limits: TransactionLimits,
+) -> Result<Option<Outcome>, ProduceError> {
     if let Some(marker) = produce.batch.marker() {
         return Ok(check_marker(end, marker, produce));
     }
@@ -330,7 +335,7 @@ fn check_batch(end: &EndState, produce: &Produce) -> Result<Option<Outcome>, Pro
     if let Some(duplicate) = find_duplicate(end, produce)? {
         return Ok(Some(duplicate));
     }
-    check_transaction(end, produce)?;
+    check_transaction(end, produce, limits)?;
     match produce.expected_offset {
         Some(expected) if expected != end.next_offset => {
             Err(ProduceError::ExpectedOffsetMismatch { expected, actual: end.next_offset })

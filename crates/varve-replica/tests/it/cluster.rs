@@ -19,7 +19,7 @@ use varve_replica::{
     FileStores, MemoryNetwork, Partition, PartitionSettings, PeerError, PeerNetwork, PeerRequest,
     PeerResponse, Peers, ProduceError, Produced, RaftSettings, RaftTiming,
 };
-use varve_storage::{PartitionConfig, Retention, Storage, StorageConfig};
+use varve_storage::{PartitionConfig, Retention, Storage, StorageConfig, TransactionLimits};
 use varve_types::{Batch, NodeId, Offset, PartitionId};
 
 pub(crate) const GROUP: PartitionId = PartitionId::new(7);
@@ -132,6 +132,7 @@ pub(crate) struct Cluster {
     pub(crate) sole_voter: Option<NodeId>,
     timing: RaftTiming,
     settings: PartitionSettings,
+    storage: StorageConfig,
     sync_time: Duration,
     /// Nodes that get append requests only with a permit.
     slow_followers: BTreeMap<NodeId, Arc<Semaphore>>,
@@ -147,6 +148,13 @@ impl Cluster {
     pub(crate) async fn with_small_segments(voters: u64) -> Self {
         let log = PartitionConfig { segment_bytes: 64 * 1024, ..PartitionConfig::default() };
         Self::with(voters, PartitionSettings { log, retention: Retention::default() }).await
+    }
+
+    /// Creates a group of three voters with these limits.
+    pub(crate) async fn with_transaction_limits(limits: TransactionLimits) -> Self {
+        let mut cluster = Self::not_started(3, PartitionSettings::default());
+        cluster.storage.transactions = limits;
+        cluster.start_all().await
     }
 
     /// Creates a group of three voters with a designated first leader, and starts only some of them.
@@ -221,6 +229,7 @@ impl Cluster {
             sole_voter: None,
             timing: TIMING,
             settings,
+            storage: StorageConfig::default(),
             sync_time: Duration::from_millis(1),
             slow_followers: BTreeMap::new(),
         }
@@ -234,7 +243,7 @@ impl Cluster {
         let stall = Arc::default();
         let writers = SlowWriters { sync_time: self.sync_time, stall: Arc::clone(&stall) };
         let env = Env { clock: Arc::new(counting), spawn: Arc::new(writers), ..env_without_threads(&disk) };
-        let storage = Storage::open(&env, Path::new("/data"), StorageConfig::default()).unwrap();
+        let storage = Storage::open(&env, Path::new("/data"), self.storage.clone()).unwrap();
         let mut network = self.network.of(node);
         for (to, permits) in &self.slow_followers {
             network = Arc::new(SlowLink { network, to: *to, permits: Arc::clone(permits) });

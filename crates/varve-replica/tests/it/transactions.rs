@@ -11,12 +11,15 @@ use varve_env::store::{MemoryStores, ObjectStore, Stores};
 use varve_replica::{
     ArchivedLog, CompactionLimits, FileStores, Newest, Partition, PlacePolicy, Produce, ProduceError,
 };
-use varve_storage::BoundedRead;
+use varve_storage::{BoundedRead, TransactionLimits};
 use varve_types::TransactionOutcome::{Abort, Commit};
 use varve_types::{
     Batch, BatchBuilder, Compression, Limits, Marker, NodeId, Offset, ProducerEpoch, ProducerId, Sequence,
     Timestamp, TransactionNumber, TransactionOutcome,
 };
+
+const SMALL_LIMITS: TransactionLimits =
+    TransactionLimits { open_max: 2, aborted_max: 4, archive_threshold: 2 };
 
 /// A batch of one record. Producer 0 uses no transactions. All producers keep their epoch, as in Kafka's old protocol.
 fn record(producer: i64, sequence: i32, key: &str, value: &[u8]) -> Batch {
@@ -187,6 +190,19 @@ async fn a_batch_outside_a_transaction_does_not_fence_a_transactional_producer()
     let sent = scenario.try_send(plain.build().unwrap(), None).await;
     assert!(matches!(sent, Err(ProduceError::EpochOutsideTransaction { .. })), "{sent:?}");
     scenario.send(1, 1, 2, "a").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn transactions_that_begin_at_the_same_time_keep_the_limit() {
+    let scenario = Scenario(Cluster::with_transaction_limits(SMALL_LIMITS).await);
+    let leader = scenario.leader().await;
+    let transaction = Some(TransactionNumber::new(1));
+    let begin = |producer| leader.produce(Produce { transaction, ..produce(record(producer, 0, "a", b"")) });
+    let begun = within(futures::future::join_all((1..=3).map(begin))).await;
+    assert!(matches!(begun[..], [Ok(_), Ok(_), Err(ProduceError::TooManyTransactions)]), "{begun:?}");
+    scenario.send_plain("b").await;
+    scenario.end(1, 1, Commit).await;
+    scenario.send(3, 0, 1, "a").await;
 }
 
 #[tokio::test(start_paused = true)]

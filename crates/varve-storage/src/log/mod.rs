@@ -21,7 +21,8 @@ use crate::shared::Shared;
 use crate::writer_queue::WriterQueue;
 use crate::{
     AppendError, Damage, EndState, Entry, LogId, OpenError, OpenTransaction, PartitionConfig, ProducerCheck,
-    ProducerStatus, ReadError, Retention, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, StopReason, TruncateError,
+    ProducerStatus, ReadError, Retention, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, StopReason,
+    TransactionLimits, TruncateError,
 };
 use archive::ArchiveDir;
 use bytes::Bytes;
@@ -288,6 +289,12 @@ impl PartitionLog {
     #[must_use]
     pub fn retention(&self) -> Retention {
         self.0.lock().retention
+    }
+
+    /// See [`StorageConfig::transactions`](crate::StorageConfig::transactions).
+    #[must_use]
+    pub fn transaction_limits(&self) -> TransactionLimits {
+        self.0.shared.config.transactions
     }
 
     /// The state after the last entry, durable or not.
