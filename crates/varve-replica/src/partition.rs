@@ -58,12 +58,11 @@ impl Partition {
         settings: PartitionSettings,
         group: &RaftSettings,
     ) -> Result<Self, OpenReplicaError> {
-        let producers_max = settings.log.producers_max;
         let log = open_log(env, storage, id, settings.log).await?;
         log.set_retention(settings.retention);
         let group = RaftGroup::start(env, storage, id, peers, group, log, None).await?;
         let (proposals, queue) = mpsc::unbounded_channel();
-        let proposer = Proposer::new(Arc::clone(&group), producers_max);
+        let proposer = Proposer::new(Arc::clone(&group));
         drop(varve_env::spawn_task(proposer.run(queue)));
         Ok(Self::new(env, group, proposals))
     }
@@ -102,7 +101,9 @@ impl Partition {
         let group = self.group();
         let timer = group.metrics().start_timer();
         let (answer, outcome) = oneshot::channel();
-        let proposal = Box::new(Proposal { produce, answer: Some(answer), in_flight_bytes, timer });
+        let append_time = Timestamp::default();
+        let proposal =
+            Box::new(Proposal { produce, answer: Some(answer), in_flight_bytes, timer, append_time });
         if let Err(refused) = self.shared.proposals.send(proposal) {
             refused.0.finish(Err(self.closed()));
         }
@@ -267,8 +268,8 @@ impl Partition {
         if before <= log_start_offset {
             return Ok(log_start_offset);
         }
-        // Without a time, the entry gets that of the one before it. So a trim does not change the state that the
-        // proposer checks batches against, and need not pass the proposer.
+        // Without a time, the entry gets that of the one before it. So a trim makes no batch in flight invalid, and
+        // need not pass the proposer.
         group.commit_entry(term, Entry::trim(LogId::default(), Timestamp::default(), before)).await?;
         Ok(self.progress().log_start_offset)
     }

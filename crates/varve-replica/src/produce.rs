@@ -148,6 +148,8 @@ pub(crate) struct Proposal {
     pub(crate) in_flight_bytes: OwnedSemaphorePermit,
     /// Measures the time until the commit.
     pub(crate) timer: ProposalTimer,
+    /// Set by the proposer, like the base offset of the batch.
+    pub(crate) append_time: Timestamp,
 }
 
 impl Proposal {
@@ -161,7 +163,7 @@ impl Proposal {
 
     /// Ends a proposal that was committed or has failed, and answers the caller.
     pub(crate) fn finish(self, result: Result<Produced, ProduceError>) {
-        let Self { produce, answer, in_flight_bytes, timer } = self;
+        let Self { produce, answer, in_flight_bytes, timer, .. } = self;
         drop(in_flight_bytes);
         timer.finish(result.is_ok());
         if let Some(answer) = answer {

@@ -208,6 +208,15 @@ impl ProducerTable {
         self.by_id.iter().map(|(id, producer)| producer.status(*id))
     }
 
+    /// A table with only this producer, if it is known.
+    pub(crate) fn only(&self, id: ProducerId) -> Self {
+        let mut table = Self::default();
+        if let Some(producer) = self.by_id.get(&id) {
+            table.restore(id, producer.clone());
+        }
+        table
+    }
+
     /// Records an appended batch, without checking it.
     pub(crate) fn record(&mut self, id: ProducerId, epoch: ProducerEpoch, batch: ProducerBatch) {
         self.activate(id, epoch, batch.index, batch.append_time).push(batch);

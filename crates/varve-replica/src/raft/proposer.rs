@@ -1,9 +1,11 @@
 //! The proposer of a partition: the one task that decides which batches enter its log.
 //!
 //! It checks each batch against the state at the end of the log, including the entries that it has proposed but that
-//! openraft has not appended yet. Each proposal names the term and the base offset that it was checked for. If the term
-//! has changed, openraft rejects the entry. If the log ends at another offset, the entry is stored as a blank one, and
-//! the proposer checks the batch again.
+//! openraft has not appended yet. It keeps no copy of this state, because other entries change it too: trims, imports and
+//! changes of the archive. It derives the state for each batch ([`InFlightProposals::proposed_end`]).
+//!
+//! Each proposal names the term and the base offset that it was checked for. If the term has changed, openraft rejects the
+//! entry. If the log ends at another offset, the entry is stored as a blank one, and the proposer checks the batch again.
 
 use super::group::RaftGroup;
 use super::types::{LogEntry, OutcomeCallback, Types};
@@ -24,7 +26,7 @@ use tokio::time::Instant;
 use varve_env::LogLimiter;
 use varve_env::telemetry::Stage;
 use varve_storage::{EndState, Entry, LogId, PartitionLog, ProducerCheck, TransactionLimits};
-use varve_types::{Batch, Index, NodeId, Offset, Term, Timestamp};
+use varve_types::{Batch, Index, NodeId, Offset, ProducerId, Term, Timestamp};
 
 /// How long rejected proposals are retried before their callers get `NotLeader`.
 const RETRY_TIME_MAX: Duration = Duration::from_secs(2);
@@ -41,13 +43,9 @@ const CLOCK_LAG_MS_MAX: i64 = 60_000;
 /// Decides which batches enter the log of a partition while this replica leads.
 pub(crate) struct Proposer {
     group: Arc<RaftGroup>,
-    producers_max: usize,
     in_flight: Arc<InFlightProposals>,
     /// The term in which this replica leads, at the last call of [`Proposer::check_leadership`].
     term: Option<Term>,
-    /// The state at the end of the log, including all entries that were proposed in this term. `None` if the next
-    /// proposal must read it from the log.
-    end: Option<EndState>,
     /// Whether the slow clock of this node was logged in this term.
     clock_warned: bool,
     /// Limits the warnings about refused transactions.
@@ -62,15 +60,13 @@ pub(crate) struct Proposer {
 }
 
 impl Proposer {
-    pub(crate) fn new(group: Arc<RaftGroup>, producers_max: usize) -> Self {
+    pub(crate) fn new(group: Arc<RaftGroup>) -> Self {
         let in_flight = InFlightProposals::new(group.log().clone());
         let synced = group.synced.clone();
         Self {
             group,
-            producers_max,
             in_flight,
             term: None,
-            end: None,
             clock_warned: false,
             transaction_warnings: LogLimiter::default(),
             rejected_since: None,
@@ -157,7 +153,6 @@ impl Proposer {
         let term = self.group.leading();
         if self.term != term {
             self.term = term;
-            self.end = None;
             self.clock_warned = false;
             self.rejected_since = None;
             self.in_flight.abandon_all();
@@ -178,9 +173,7 @@ impl Proposer {
                 proposal.finish(Err(ProduceError::NotLeader { leader }));
             }
             self.rejected_since = None;
-            self.end = None;
         } else if self.in_flight.is_empty() {
-            self.end = None;
             for proposal in self.in_flight.take_rejected() {
                 self.propose(proposal).await;
             }
@@ -195,11 +188,12 @@ impl Proposer {
             Ok(term) => term,
             Err(error) => return proposal.finish(Err(error)),
         };
-        let append_time = self.append_time();
-        let producers_max = self.producers_max;
-        let limits = self.group.log().transaction_limits();
-        let end = self.end();
-        match check_batch(end, &proposal.produce, limits) {
+        let producer = proposal.produce.batch.producer().map(|(id, ..)| id);
+        let Some((end, limits)) = self.in_flight.proposed_end(producer) else {
+            return self.in_flight.retry_later(proposal);
+        };
+        let append_time = self.append_time(end.last_append_time);
+        match check_batch(&end, &proposal.produce, limits) {
             Ok(None) => {}
             Ok(Some(duplicate)) => return proposal.answer(duplicate),
             Err(error) => {
@@ -219,10 +213,12 @@ impl Proposer {
         }
         // The proposal keeps the batch for a retry. Both copies share the bytes.
         proposal.produce.batch = proposal.produce.batch.with_base_offset(end.next_offset);
-        let batch = &proposal.produce.batch;
-        let entry = Entry::batch(LogId::new(term, end.next_index()), append_time, batch.clone());
-        end.apply(&entry, Some(batch), producers_max);
-        let produced = Produced::appended(entry.base_offset, end.next_offset, append_time);
+        proposal.append_time = append_time;
+        let entry =
+            Entry::batch(LogId::new(term, end.next_index()), append_time, proposal.produce.batch.clone());
+        // It shares its transactions with the log, which would have to copy them for its next change.
+        drop(end);
+        let produced = Produced::appended(entry.base_offset, entry.next_offset(), append_time);
         let timer = proposal.timer.time_stages(proposal.produce.trace);
         if let Some(timer) = &timer {
             timer.end(Stage::Queue);
@@ -285,18 +281,11 @@ impl Proposer {
         }
     }
 
-    /// The state at the end of the log, including the entries in flight. The index of its last entry is an estimate,
-    /// because openraft also appends entries of its own.
-    fn end(&mut self) -> &mut EndState {
-        self.end.get_or_insert_with(|| self.group.log().end_state())
-    }
-
     /// The append time for an entry that is proposed now. It never decreases. If this node's clock is far behind the
     /// newest append time, append times remain constant until the clock reaches it, which affects reads by time and
     /// retention. This is logged once per term.
-    fn append_time(&mut self) -> Timestamp {
+    fn append_time(&mut self, newest: Timestamp) -> Timestamp {
         let now = self.group.agreed_time();
-        let newest = self.end().last_append_time;
         let behind_ms = newest.get().saturating_sub(now.get());
         if behind_ms > CLOCK_LAG_MS_MAX && !self.clock_warned {
             self.clock_warned = true;
@@ -409,6 +398,19 @@ struct ProposalTable {
     awaiting_sync: BTreeMap<Offset, (u64, Produced)>,
 }
 
+impl ProposalTable {
+    fn take_number(&mut self) -> u64 {
+        self.next_number += 1;
+        self.next_number
+    }
+
+    /// The proposals in flight that a log with this end does not contain yet, the newest first.
+    fn unappended(&self, end: Offset) -> impl Iterator<Item = &Proposal> {
+        let newest_first = self.in_flight.values().rev().map(Box::as_ref);
+        newest_first.take_while(move |proposal| proposal.produce.batch.base_offset() >= end)
+    }
+}
+
 impl InFlightProposals {
     pub(crate) fn new(log: PartitionLog) -> Arc<Self> {
         let table = Mutex::default();
@@ -424,8 +426,7 @@ impl InFlightProposals {
         answer_when_synced: Option<Produced>,
     ) -> InFlightProposal {
         let mut table = self.lock();
-        let number = table.next_number;
-        table.next_number += 1;
+        let number = table.take_number();
         table.in_flight.insert(number, proposal);
         if let Some(produced) = answer_when_synced
             && let Some(next_offset) = produced.next_offset
@@ -435,12 +436,52 @@ impl InFlightProposals {
         InFlightProposal { proposals: Arc::clone(self), number, completed: false }
     }
 
+    /// The state at the end of the log after the batches in flight, as far as it matters for a batch of `producer`, and the
+    /// limits that the transactions of other producers in flight leave to it. `None` while rejected proposals wait for
+    /// their retry: a new one must not overtake them.
+    fn proposed_end(&self, producer: Option<ProducerId>) -> Option<(EndState, TransactionLimits)> {
+        // Locked first, so that each batch is in the table or in the state.
+        let table = self.lock();
+        if !table.rejected.is_empty() {
+            return None;
+        }
+        let mut end = self.log.end_state_for(producer);
+        let mut limits = self.log.transaction_limits();
+        let appended_end = end.next_offset;
+        let mut own = Vec::new();
+        if producer.is_some() {
+            for proposal in table.unappended(appended_end) {
+                if proposal.produce.batch.producer().map(|(id, ..)| id) == producer {
+                    own.push(proposal);
+                } else if proposal.produce.transaction.is_some() {
+                    // Only a batch with a number can begin a transaction.
+                    limits.open_max = limits.open_max.saturating_sub(1);
+                    limits.aborted_max = limits.aborted_max.saturating_sub(1);
+                }
+            }
+        }
+        for Proposal { produce, append_time, .. } in own.into_iter().rev() {
+            let log_id = LogId::new(Term::default(), end.next_index());
+            end.apply(&Entry::batch(log_id, *append_time, produce.batch.clone()), Some(&produce.batch), 1);
+        }
+        if let Some(newest) = table.unappended(appended_end).next() {
+            end.next_offset = newest.produce.batch.last_offset().next();
+            end.last_append_time = end.last_append_time.max(newest.append_time);
+        }
+        Some((end, limits))
+    }
+
+    /// Queues a proposal behind the rejected ones.
+    fn retry_later(&self, proposal: Box<Proposal>) {
+        let mut table = self.lock();
+        let number = table.take_number();
+        table.rejected.insert(number, proposal);
+    }
+
     /// The size of the batches that openraft has received, but not appended to the log yet.
     fn unappended_bytes(&self) -> usize {
         let end = self.log.next_offset();
-        let table = self.lock();
-        let newest_first = table.in_flight.values().rev().map(|proposal| &proposal.produce.batch);
-        newest_first.take_while(|batch| batch.base_offset() >= end).map(Batch::size_bytes).sum()
+        self.lock().unappended(end).map(|proposal| proposal.produce.batch.size_bytes()).sum()
     }
 
     pub(crate) fn awaits_sync(&self) -> bool {
@@ -598,7 +639,8 @@ mod tests {
         let (answer, outcome) = oneshot::channel();
         let in_flight_bytes = Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap();
         let timer = group.metrics().start_timer();
-        (Box::new(Proposal { produce, answer: Some(answer), in_flight_bytes, timer }), outcome)
+        let append_time = Timestamp::default();
+        (Box::new(Proposal { produce, answer: Some(answer), in_flight_bytes, timer, append_time }), outcome)
     }
 
     /// openraft's answer to a proposal that is then retried.
@@ -622,7 +664,7 @@ mod tests {
     #[tokio::test]
     async fn a_proposal_that_waits_for_a_retry_is_rejected_when_the_replica_stops() {
         let (_storage, group) = start_replica(None).await;
-        let mut proposer = Proposer::new(Arc::clone(&group), 1);
+        let mut proposer = Proposer::new(Arc::clone(&group));
         // The replica stops before the retry.
         proposer.retry_at = Instant::now() + Duration::from_secs(3600);
         let (proposal, outcome) = proposal(&group);
@@ -645,7 +687,7 @@ mod tests {
     #[tokio::test]
     async fn rejections_of_an_earlier_term_do_not_shorten_the_time_for_retries() {
         let (_storage, group) = start_replica(None).await;
-        let mut proposer = Proposer::new(group, 1);
+        let mut proposer = Proposer::new(group);
         // This replica no longer leads.
         proposer.term = Some(Term::new(1));
         proposer.rejected_since = Some(Instant::now());
@@ -657,7 +699,7 @@ mod tests {
     #[tokio::test]
     async fn a_batch_in_flight_is_not_retried_after_an_earlier_one_was_given_up() {
         let (_storage, group) = start_replica(None).await;
-        let mut proposer = Proposer::new(Arc::clone(&group), 1);
+        let mut proposer = Proposer::new(Arc::clone(&group));
         let (earlier, _) = proposal(&group);
         let (later, mut outcome) = proposal(&group);
         proposer.in_flight.insert(earlier, None).complete(lease_expired());
@@ -674,6 +716,22 @@ mod tests {
             ),
             "{outcome:?}"
         );
+    }
+
+    #[tokio::test]
+    async fn a_new_proposal_is_retried_after_a_rejected_one() {
+        let (_storage, group) = start_replica(None).await;
+        let proposals = InFlightProposals::new(group.log().clone());
+        let in_flight = proposals.insert(proposal(&group).0, None);
+        assert_eq!(proposals.proposed_end(None).unwrap().0.next_offset, Offset::new(1));
+        in_flight.complete(lease_expired());
+        assert!(proposals.proposed_end(None).is_none());
+        let (mut later, _) = proposal(&group);
+        later.produce.acks = Acks::Quorum;
+        proposals.retry_later(later);
+        let retried: Vec<_> = proposals.take_rejected().map(|proposal| proposal.produce.acks).collect();
+        assert_eq!(retried, [Acks::Leader, Acks::Quorum]);
+        assert_eq!(proposals.proposed_end(None).unwrap().0.next_offset, Offset::new(0));
     }
 
     /// The proposer must not retry a later proposal before one that is being rejected.

@@ -180,6 +180,50 @@ async fn a_late_batch_opens_no_transaction() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_leader_accepts_transactions_again_after_aborted_ones_are_archived_or_trimmed() {
+    let scenario = Scenario(Cluster::with_transaction_limits(SMALL_LIMITS).await);
+    let leader = scenario.leader().await;
+    let mut producer = 1;
+    for trims in [false, true, false, true] {
+        let first = producer;
+        let refusal = loop {
+            if let Err(error) = scenario.try_send(record(producer, 0, "a", b""), Some(1)).await {
+                break error;
+            }
+            scenario.end(producer, 1, Abort).await;
+            producer += 1;
+        };
+        assert!(matches!(refusal, ProduceError::TooManyTransactions), "{refusal}");
+        assert!(producer > first, "the partition has accepted no transaction");
+        if trims {
+            within(leader.trim(Offset::MAX)).await.unwrap();
+        }
+        while leader.has_many_aborts() {
+            within(leader.move_file(&PlacePolicy::Keep)).await.unwrap().expect("a file is written");
+        }
+    }
+    scenario.send(producer, 0, 1, "a").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_conditional_append_sees_an_import() {
+    let mut scenario = Scenario::new().await;
+    let store = scenario.add_store();
+    scenario.send_plain("a").await;
+    let source = scenario.leader().await;
+    let mark = within(source.mark()).await.unwrap();
+    let file = within(source.back_up_tail(mark.id, Offset::new(0)..mark.end, &*store)).await.unwrap();
+    let log = ArchivedLog::new(Offset::new(0), mark.end, Offset::new(0), vec![file]).unwrap();
+
+    let _source = scenario.0.replace_partition().await;
+    let leader = scenario.leader().await;
+    let request = Produce { expected_offset: Some(mark.end), ..produce(record(0, 0, "b", b"")) };
+    within(leader.produce(request.clone())).await.unwrap_err();
+    within(leader.import(&log, None)).await.unwrap();
+    within(leader.produce(request)).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_batch_outside_a_transaction_does_not_fence_a_transactional_producer() {
     let scenario = Scenario::new().await;
     scenario.send(1, 0, 1, "a").await;

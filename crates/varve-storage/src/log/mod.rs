@@ -303,6 +303,15 @@ impl PartitionLog {
         self.0.lock().end_state.clone()
     }
 
+    /// Like [`PartitionLog::end_state`], but without the other producers. So the log and the caller can both apply entries
+    /// without copying the table of all producers.
+    #[must_use]
+    pub fn end_state_for(&self, producer: Option<ProducerId>) -> EndState {
+        let state = self.0.lock();
+        let producers = producer.map(|id| state.end_state.producers.only(id)).unwrap_or_default();
+        EndState { producers: Arc::new(producers), ..state.end_state.clone() }
+    }
+
     /// Checks a batch of an idempotent producer against all entries, durable or not.
     #[must_use]
     pub fn check_producer(
