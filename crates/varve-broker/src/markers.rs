@@ -346,6 +346,24 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn transactions_end_without_the_controller() {
+        let (cluster, target, _replica) = start().await;
+        let broker = cluster.any();
+        let committed = init(broker, "committed", HOUR).await;
+        let aborted = init(broker, "aborted", HOUR).await;
+        for producer in [&committed, &aborted] {
+            add(broker, producer, &[target.id()]).await;
+        }
+        broker.view.metadata.stop().await;
+        // As on a server that has just started, no producer ids are left.
+        while let Some(Ok(_)) = broker.producer_ids.fresh_id().now_or_never() {}
+        commit(broker, &committed).await.unwrap();
+        within(broker.abort_transaction(&anyone(), "aborted")).await.unwrap();
+        until_state(broker, "committed", TransactionState::CompleteCommit).await;
+        until_state(broker, "aborted", TransactionState::CompleteAbort).await;
+    }
+
+    #[tokio::test]
     async fn partition_without_a_leader_delays_only_its_own_marker_until_it_is_deleted() {
         let (cluster, target, replica) = start().await;
         let broker = cluster.any();

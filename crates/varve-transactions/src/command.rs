@@ -13,9 +13,6 @@ use varve_types::{
 use crate::DecodeError;
 
 /// A change of a shard.
-///
-/// Some commands contain a `fresh_id`: a producer id that was never used. It is needed for a new transactional id, and
-/// when the epochs of a known one have run out. It is still unused after an error, or a [`Response`] with another id.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
     /// Changes nothing.
@@ -31,8 +28,6 @@ pub enum Command {
         producer: ProducerId,
         /// The transaction's number.
         number: TransactionNumber,
-        /// An unused producer id.
-        fresh_id: ProducerId,
     },
     /// Completes transactions whose markers are committed in all their partitions. Other transactions of the same ids
     /// are not affected.
@@ -96,7 +91,7 @@ pub enum Operation {
         timeout: Duration,
         /// The id and epoch of a running producer that recovers from an error. It cannot fence a newer instance.
         current: Option<Producer>,
-        /// An unused producer id.
+        /// An unused producer id, for the case that the transactional id is unknown.
         fresh_id: ProducerId,
     },
     /// Adds all partitions to the transaction, or none. Opens a transaction with the next number if none is open.
@@ -114,8 +109,6 @@ pub enum Operation {
         outcome: TransactionOutcome,
         /// The protocol of this request. A producer may change it between transactions.
         protocol: Protocol,
-        /// An unused producer id. [`Protocol::Old`] never uses it.
-        fresh_id: ProducerId,
     },
 }
 

@@ -18,6 +18,11 @@ const FIXED_BYTES: usize = 104;
 /// The largest size of a partition id in a snapshot, in bytes.
 const PARTITION_BYTES: usize = 10;
 
+/// The distance from a producer id to the one that replaces it: 2^52 divided by the golden ratio, and odd. Its multiples
+/// are spread evenly over the 2^52 ids. So the first 100,000 successors of an id, which last for 3 billion transactions,
+/// all keep a distance of more than 10 billion from it, and do not meet the successors of the ids that were assigned with it.
+const SUCCESSOR_STEP: i64 = 0x9_E377_9B97_F4A7;
+
 /// A transactional id: its producer, and its current or last transaction.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TransactionalId {
@@ -229,15 +234,13 @@ impl TransactionalId {
         let before = written.as_ref().unwrap_or(known);
         let mut id = before.clone();
         match request.operation {
-            Operation::Init { timeout, current, fresh_id } => {
-                id.init(&request.caller, timeout, current, fresh_id)?;
-            }
+            Operation::Init { timeout, current, .. } => id.init(&request.caller, timeout, current)?,
             Operation::Add { producer, ref partitions } => id.add(producer, partitions, now)?,
-            Operation::End { producer, outcome, protocol: Protocol::Old, .. } => {
+            Operation::End { producer, outcome, protocol: Protocol::Old } => {
                 id.end_in_old_protocol(producer, outcome)?;
             }
-            Operation::End { producer, outcome, protocol: Protocol::New, fresh_id } => {
-                id.end_in_new_protocol(producer, outcome, fresh_id)?;
+            Operation::End { producer, outcome, protocol: Protocol::New } => {
+                id.end_in_new_protocol(producer, outcome)?;
             }
         }
         if id == *before {
@@ -251,12 +254,11 @@ impl TransactionalId {
         &self,
         producer: ProducerId,
         number: TransactionNumber,
-        fresh_id: ProducerId,
         now: Timestamp,
     ) -> Option<Self> {
         (self.is_open() && self.producer.id == producer && self.number == number).then(|| {
             let mut id = Self { changed_at: now, ..self.clone() };
-            id.end_with_next_epoch(TransactionOutcome::Abort, EpochChange::Abort, fresh_id);
+            id.end_with_next_epoch(TransactionOutcome::Abort, EpochChange::Abort);
             id
         })
     }
@@ -306,7 +308,6 @@ impl TransactionalId {
         caller: &Caller,
         timeout: Duration,
         current: Option<Producer>,
-        fresh_id: ProducerId,
     ) -> Result<(), TransactionError> {
         if let Some(current) = current.filter(|current| *current != self.producer) {
             match self.missed_change(current) {
@@ -321,7 +322,7 @@ impl TransactionalId {
             self.decide(TransactionOutcome::Abort, self.next_epoch());
         }
         // Epoch 0 would tell the producer that the transactional id is new.
-        self.raise_epoch(Producer { id: fresh_id, epoch: ProducerEpoch::new(1) });
+        self.raise_epoch(ProducerEpoch::new(1));
         self.previous = current.map(|current| (current, EpochChange::Init));
         self.has_ended_since_init = false;
         self.timeout = timeout;
@@ -376,7 +377,6 @@ impl TransactionalId {
         &mut self,
         producer: Producer,
         outcome: TransactionOutcome,
-        fresh_id: ProducerId,
     ) -> Result<(), TransactionError> {
         match self.missed_change(producer) {
             Some(EpochChange::End | EpochChange::Abort) if self.last_outcome == Some(outcome) => {
@@ -391,19 +391,14 @@ impl TransactionalId {
         if !self.is_open() && outcome == TransactionOutcome::Commit {
             return Err(TransactionError::InvalidState);
         }
-        self.end_with_next_epoch(outcome, EpochChange::End, fresh_id);
+        self.end_with_next_epoch(outcome, EpochChange::End);
         Ok(())
     }
 
-    fn end_with_next_epoch(
-        &mut self,
-        outcome: TransactionOutcome,
-        change: EpochChange,
-        fresh_id: ProducerId,
-    ) {
+    fn end_with_next_epoch(&mut self, outcome: TransactionOutcome, change: EpochChange) {
         self.decide(outcome, self.next_epoch());
         self.previous = Some((self.producer, change));
-        self.raise_epoch(Producer { id: fresh_id, epoch: ProducerEpoch::new(0) });
+        self.raise_epoch(ProducerEpoch::new(0));
     }
 
     /// Sets the outcome, and the marker if a transaction is open. No transaction may be ending.
@@ -419,13 +414,13 @@ impl TransactionalId {
         ProducerEpoch::new(self.producer.epoch.get().saturating_add(1))
     }
 
-    /// Continues with the next epoch, or with `fresh` if the epochs have run out.
-    fn raise_epoch(&mut self, fresh: Producer) {
+    /// Continues with the next epoch, or with `first_epoch` of the next producer id if the epochs have run out.
+    fn raise_epoch(&mut self, first_epoch: ProducerEpoch) {
         if self.producer.epoch < EPOCH_MAX {
             self.producer.epoch = self.next_epoch();
         } else {
             self.retired_id = Some(self.producer.id);
-            self.producer = fresh;
+            self.producer = Producer { id: successor(self.producer.id), epoch: first_epoch };
         }
     }
 
@@ -462,10 +457,31 @@ impl TransactionalId {
     }
 }
 
+/// The producer id that replaces one whose epochs have run out. It is computed, and not assigned by the controller, so that a
+/// transaction can end while the controller has no leader.
+fn successor(id: ProducerId) -> ProducerId {
+    ProducerId::new(id.get().wrapping_add(SUCCESSOR_STEP).rem_euclid(ProducerId::FIRST_NAMED.get()))
+}
+
 /// The effect of an accepted request.
 pub(crate) enum Transition {
     /// The request was fulfilled before.
     Unchanged(Response),
     /// The id after the request.
     Changed(TransactionalId),
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn successors_keep_their_distance_from_the_first_id() {
+        let distances = 10_000_000_000..ProducerId::FIRST_NAMED.get() - 10_000_000_000;
+        let mut id = ProducerId::new(0);
+        for _ in 0..100_000 {
+            id = successor(id);
+            assert!(distances.contains(&id.get()), "{id}");
+        }
+    }
 }

@@ -87,9 +87,8 @@ impl Transactions {
                     Transition::Changed(id) => self.store(&request.name, id),
                 }));
             }
-            Command::Abort { name, producer, number, fresh_id } => {
-                let aborted =
-                    self.get(name).and_then(|id| id.after_abort(*producer, *number, *fresh_id, now));
+            Command::Abort { name, producer, number } => {
+                let aborted = self.get(name).and_then(|id| id.after_abort(*producer, *number, now));
                 return Ok(aborted.map(|id| self.store(name, id)));
             }
             Command::Written { markers } => {

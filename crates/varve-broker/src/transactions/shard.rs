@@ -85,8 +85,6 @@ pub(crate) struct TransactionShard {
     log: ShardLog<TransactionShardState>,
     /// `None` while this node does not serve the shard.
     endings: Mutex<Option<Endings>>,
-    /// Producer ids that commands have not needed. Without them, each transaction would use one up.
-    spare_ids: Mutex<Vec<ProducerId>>,
 }
 
 /// The ending transactions of a term. Dropping this stops their markers.
@@ -153,15 +151,11 @@ impl ShardService for TransactionShard {
 
 impl TransactionShard {
     pub(crate) fn new(context: TransactionContext, log: ShardLog<TransactionShardState>) -> Self {
-        Self { context, log, endings: Mutex::default(), spare_ids: Mutex::default() }
+        Self { context, log, endings: Mutex::default() }
     }
 
     fn endings(&self) -> MutexGuard<'_, Option<Endings>> {
         self.endings.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn spare_ids(&self) -> MutexGuard<'_, Vec<ProducerId>> {
-        self.spare_ids.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Serves a request.
@@ -203,10 +197,9 @@ impl TransactionShard {
             |operation| Request { name: Arc::clone(name), caller: caller.clone(), written: None, operation };
         match request {
             IdRequest::Init { timeout, current } => {
-                let fresh_id = self.take_fresh_id().await?;
+                let fresh_id = self.context.producer_ids.fresh_id().await?;
                 let response =
                     self.change(term, request_for(Operation::Init { timeout, current, fresh_id })).await?;
-                self.return_if_unused(fresh_id, Some(&response));
                 // The new instance may read what the former one has written.
                 self.wait_until_written(name, Instant::now() + BUSY_WAIT).await?;
                 Ok(TransactionAnswer::Producer {
@@ -228,10 +221,8 @@ impl TransactionShard {
                 self.verify(name, caller, producer, &partitions).await
             }
             IdRequest::End { producer, outcome, protocol } => {
-                let fresh_id = self.take_fresh_id().await?;
-                let end = Operation::End { producer, outcome, protocol, fresh_id };
+                let end = Operation::End { producer, outcome, protocol };
                 let response = self.change(term, request_for(end)).await?;
-                self.return_if_unused(fresh_id, Some(&response));
                 Ok(TransactionAnswer::Producer {
                     producer: response.producer,
                     last_outcome: response.last_outcome,
@@ -328,27 +319,10 @@ impl TransactionShard {
         producer: ProducerId,
         number: TransactionNumber,
     ) -> Result<bool, ApiError> {
-        let fresh_id = self.take_fresh_id().await?;
-        let command = Command::Abort { name: Arc::clone(name), producer, number, fresh_id };
+        let command = Command::Abort { name: Arc::clone(name), producer, number };
         let response = self.log.propose(term, command).await?.ok().flatten();
-        self.return_if_unused(fresh_id, response.as_ref());
         self.ending(name);
         Ok(response.is_some())
-    }
-
-    async fn take_fresh_id(&self) -> Result<ProducerId, ApiError> {
-        let spare = self.spare_ids().pop();
-        match spare {
-            Some(id) => Ok(id),
-            None => self.context.producer_ids.fresh_id().await,
-        }
-    }
-
-    /// Only for a command whose outcome is known.
-    fn return_if_unused(&self, fresh_id: ProducerId, response: Option<&Response>) {
-        if response.is_none_or(|response| response.producer.id != fresh_id) {
-            self.spare_ids().push(fresh_id);
-        }
     }
 
     /// The ending transaction of an id, if it has one and this node serves the shard. Starts to write its markers, unless

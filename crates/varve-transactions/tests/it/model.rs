@@ -64,7 +64,7 @@ impl Model {
             Step::Init => init(None),
             Step::Recover => init(Some(producer)),
             Step::Add(partition) => Operation::Add { producer, partitions: partitions([partition]) },
-            Step::End(outcome, protocol) => Operation::End { producer, outcome, protocol, fresh_id },
+            Step::End(outcome, protocol) => Operation::End { producer, outcome, protocol },
             Step::Abort => return shard.abort_command(),
             Step::Written => return shard.written_command(),
             Step::CarryWritten => {
@@ -128,12 +128,7 @@ impl Model {
 
 /// A client's retry is a new command, so it has an unused producer id.
 fn with_fresh_id(mut command: Command, id: ProducerId) -> Command {
-    if let Command::Abort { fresh_id, .. }
-    | Command::Request(Request {
-        operation: Operation::Init { fresh_id, .. } | Operation::End { fresh_id, .. },
-        ..
-    }) = &mut command
-    {
+    if let Command::Request(Request { operation: Operation::Init { fresh_id, .. }, .. }) = &mut command {
         *fresh_id = id;
     }
     command
@@ -196,7 +191,6 @@ proptest! {
             producer,
             outcome: TransactionOutcome::Commit,
             protocol: Protocol::New,
-            fresh_id: shard.fresh_id(),
         };
         let command = Command::Request(shard.request(end));
         if let Ok(mut damaged) = Transactions::decode(&damage(shard.state.encode())) {

@@ -85,7 +85,7 @@ impl Shard {
         outcome: TransactionOutcome,
         protocol: Protocol,
     ) -> Answer {
-        self.send(Operation::End { producer, outcome, protocol, fresh_id: self.fresh_id() })
+        self.send(Operation::End { producer, outcome, protocol })
     }
 
     /// Starts a producer, and opens a transaction with partition 1.
@@ -100,7 +100,6 @@ impl Shard {
             name: Arc::clone(&self.name),
             producer: self.id().producer().id,
             number: self.id().number(),
-            fresh_id: self.fresh_id(),
         }
     }
 
