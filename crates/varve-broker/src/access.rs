@@ -12,7 +12,7 @@ use varve_controller::ProducerOwner;
 use varve_env::telemetry::{BoundCounter, Counter, KeyValue, Telemetry, TraceContext, catalogue};
 use varve_net::host_of;
 use varve_transactions::Caller;
-use varve_types::{ApiError, Reason, TopicName, meta};
+use varve_types::{ApiError, ProducerId, Reason, TopicName, meta};
 
 use crate::error::invalid;
 
@@ -297,6 +297,18 @@ impl Subject {
         let decision = self.access.authorizer.decide(&self.name, object, action).await;
         self.access.count(action, decision.allowed);
         if decision.allowed { Ok(()) } else { Err(self.denied(object, action, &decision)) }
+    }
+
+    /// The error for a batch with a producer id that this subject has not got. Its object is the cluster, so that Kafka's
+    /// clients get `CLUSTER_AUTHORIZATION_FAILED`, as from Kafka if they may not write idempotently.
+    pub(crate) fn foreign_producer(&self, id: ProducerId) -> ApiError {
+        let subject = &*self.name;
+        let action = Action::Produce.as_str();
+        let rule = "the cluster has not assigned the producer id to this subject";
+        self.access.count(Action::Produce, false);
+        log_denial(subject, self.addr, &format!("producer id {id}"), action, rule);
+        let message = format!("{subject:?} may not produce with the id {id}: {rule}; create a new producer");
+        permission_denied(message, subject, action, "*", rule)
     }
 
     fn denied(&self, object: Object<'_>, action: Action, decision: &Decision) -> ApiError {

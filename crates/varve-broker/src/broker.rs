@@ -206,10 +206,10 @@ impl Broker {
         Self {
             cpu_pool: CpuPool::new(env.blocking),
             users: Users::new(env.clone(), view.clone()),
+            producer_ids: ProducerIds::new(view.clone(), Arc::clone(&env.entropy)),
             env,
             topics: Topics::new(view.clone(), config.topic_defaults, topics),
             servers,
-            producer_ids: ProducerIds::new(view.clone()),
             view,
             shutdown: config.shutdown,
             produce_budget: MemoryBudget::new(config.produce_bytes_in_flight_max),

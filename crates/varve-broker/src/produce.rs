@@ -15,7 +15,7 @@ use varve_authz::Action;
 use varve_replica::{Pending, Produce, ProduceError, Produced, RejectedProduce};
 use varve_types::{ApiError, Batch, BatchError, NodeId, PartitionId, Reason};
 
-use crate::access::RequestContext;
+use crate::access::{Principal, RequestContext};
 use crate::broker::Broker;
 use crate::cpu_pool::Effort;
 use crate::error::{batch_error, timed_out};
@@ -86,6 +86,7 @@ impl Broker {
         target: &TopicPartition,
         mut produce: Produce,
     ) -> Result<Produced, ApiError> {
+        self.authorize_producer(ctx, target, &produce.batch).await?;
         let mut router = Router::new(self, ctx, target);
         loop {
             let route = router.leader().await?;
@@ -104,6 +105,28 @@ impl Broker {
                 Err(FailedProduce { error, produce: None }) => return Err(error),
             }
         }
+    }
+
+    /// Checks that the producer id of a batch belongs to the caller. For a transactional batch, the coordinator has done that.
+    async fn authorize_producer(
+        &self,
+        ctx: &RequestContext,
+        target: &TopicPartition,
+        batch: &Batch,
+    ) -> Result<(), ApiError> {
+        let Principal::Subject(subject) = &ctx.principal else { return Ok(()) };
+        let Some((id, ..)) = batch.producer() else { return Ok(()) };
+        if batch.is_transactional() || self.producer_ids.belongs_to(id, &subject.name) {
+            return Ok(());
+        }
+        // Another node may just have assigned the id. Boxed, so that other batches do not pay for the size of this future.
+        Box::pin(self.topics.barrier()).await?;
+        if self.producer_ids.belongs_to(id, &subject.name) {
+            return Ok(());
+        }
+        // The former owner of a name learns that it was replaced.
+        self.check_epoch(batch).map_err(|error| target.produce_error(error))?;
+        Err(subject.foreign_producer(id))
     }
 
     /// Checks that no newer instance of a named producer was started. The log itself rejects the former instance only
@@ -291,6 +314,7 @@ impl ProduceSession {
         target: TopicPartition,
         produce: Produce,
     ) -> Result<PendingProduce, ApiError> {
+        self.broker.authorize_producer(&self.ctx, &target, &produce.batch).await?;
         let pipeline = self.pipeline(target.id());
         let (target, route) = pipeline.leader(&target).await?;
         let node = pipeline.lock_node(&route).await;

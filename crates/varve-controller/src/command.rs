@@ -121,6 +121,8 @@ pub enum Command {
     AllocateProducerIds {
         /// Number of ids.
         count: u32,
+        /// The value for [`Metadata::producer_secret`](crate::Metadata::producer_secret) if there is none yet.
+        secret: Secret,
     },
     /// Creates a user with a password, or gives an existing one another password.
     SetUser {
@@ -392,7 +394,7 @@ mod tests {
         let all: &[&[u8]] = &[
             br#"{"command":"init_producer","name":"billing"}"#,
             br#"{"command":"init_producer","name":"billing","owner":{"subject":"alice","take_over":true}}"#,
-            br#"{"command":"allocate_producer_ids","count":1000}"#,
+            br#"{"command":"allocate_producer_ids","count":1000,"secret":"s"}"#,
             br#"{"command":"set_user","name":"alice","user":{"scram_sha_256":"a","scram_sha_512":"b","password_set_ms":5},"decoy_secret":"c"}"#,
             br#"{"command":"set_user","name":"alice","user":{"scram_sha_256":"a","scram_sha_512":"b","password_set_ms":5},"replace":true,"decoy_secret":"c"}"#,
             br#"{"command":"set_verifiers","name":"alice","verifiers":{"sha256":null,"sha512":"b"},"password_set_ms":5,"decoy_secret":"c"}"#,

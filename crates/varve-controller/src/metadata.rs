@@ -17,6 +17,7 @@ use crate::{
     TopicKind, User,
 };
 use serde::{Deserialize, Serialize};
+use std::ops::Range;
 use std::sync::Arc;
 use varve_types::{NodeId, PartitionId, ProducerEpoch, ProducerId};
 
@@ -154,6 +155,24 @@ impl Metadata {
     #[must_use]
     pub fn producer_epoch(&self, id: ProducerId) -> Option<ProducerEpoch> {
         self.producers.epoch(id)
+    }
+
+    /// The subject that owns a named producer; `None` if it has no owner, and for other producers.
+    #[must_use]
+    pub fn producer_owner(&self, id: ProducerId) -> Option<&str> {
+        self.producers.owner(id)
+    }
+
+    /// The allocated producer ids, and the next blocks, which this node may not know yet.
+    #[must_use]
+    pub fn allocated_producer_ids(&self) -> Range<i64> {
+        self.producers.allocated()
+    }
+
+    /// The secret from which servers derive the producer ids of each subject. `None` until the first ids were allocated.
+    #[must_use]
+    pub fn producer_secret(&self) -> Option<&Secret> {
+        self.producers.secret.as_ref()
     }
 
     /// All users with passwords, sorted by name.
@@ -337,8 +356,10 @@ impl Metadata {
                 let identity = Arc::make_mut(&mut self.producers).init(name, owner.as_ref())?;
                 self.changed(Response::Producer(identity))
             }
-            Command::AllocateProducerIds { count } => {
-                let first = Arc::make_mut(&mut self.producers).allocate(*count)?;
+            Command::AllocateProducerIds { count, secret } => {
+                let producers = Arc::make_mut(&mut self.producers);
+                let first = producers.allocate(*count)?;
+                producers.secret.get_or_insert_with(|| secret.clone());
                 self.changed(Response::ProducerIds(first))
             }
             Command::SetUser { name, user, replace, decoy_secret } => {

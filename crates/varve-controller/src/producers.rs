@@ -1,13 +1,14 @@
 //! Producer ids.
 
-use crate::MetadataError;
 use crate::limits::{
     NAMED_PRODUCERS_BYTES_MAX, NAMED_PRODUCERS_MAX, NAMED_PRODUCERS_OF_SUBJECT_MAX, SKIPPED_EPOCHS,
     SKIPPED_IDS,
 };
 use crate::settings::json_bytes;
+use crate::{MetadataError, Secret};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 use varve_types::{PRODUCER_NAME_BYTES_MAX, ProducerEpoch, ProducerId, SharedMap};
 
@@ -33,12 +34,15 @@ pub struct ProducerOwner {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "StoredProducers", into = "StoredProducers")]
 pub(crate) struct Producers {
+    first_id: i64,
     next_id: i64,
     /// The `next_id` with which the controller last continued after the loss of its majority; 0 if it never did.
     recovered_at: i64,
+    /// See [`Metadata::producer_secret`](crate::Metadata::producer_secret).
+    pub(crate) secret: Option<Secret>,
     named: SharedMap<Arc<str>, NamedProducer>,
-    /// The newest epoch of each named producer.
-    epochs: SharedMap<ProducerId, ProducerEpoch>,
+    /// The same producers, by id.
+    by_id: SharedMap<ProducerId, NamedProducer>,
     /// Number of names per subject.
     owners: SharedMap<Arc<str>, usize>,
     /// Size of the names and their owners in a snapshot, in bytes.
@@ -56,8 +60,11 @@ struct NamedProducer {
 /// The stored form of the producers: each owner occurs once, since it may have many names.
 #[derive(Serialize, Deserialize)]
 struct StoredProducers {
+    first_id: i64,
     next_id: i64,
     recovered_at: i64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    secret: Option<Secret>,
     unowned: StoredNames,
     /// By owner.
     owned: BTreeMap<Arc<str>, StoredNames>,
@@ -67,8 +74,10 @@ struct StoredProducers {
 type StoredNames = BTreeMap<Arc<str>, (i64, i16)>;
 
 impl From<StoredProducers> for Producers {
-    fn from(StoredProducers { next_id, recovered_at, unowned, owned }: StoredProducers) -> Self {
-        let mut producers = Self { next_id, recovered_at, ..Self::default() };
+    fn from(
+        StoredProducers { first_id, next_id, recovered_at, secret, unowned, owned }: StoredProducers,
+    ) -> Self {
+        let mut producers = Self { first_id, next_id, recovered_at, secret, ..Self::default() };
         let owned = owned.into_iter().map(|(owner, names)| (Some(owner), names));
         for (owner, names) in owned.chain([(None, unowned)]) {
             for (name, (id, epoch)) in names {
@@ -82,9 +91,16 @@ impl From<StoredProducers> for Producers {
 
 impl From<Producers> for StoredProducers {
     fn from(producers: Producers) -> Self {
-        let Producers { next_id, recovered_at, .. } = producers;
-        let mut stored = Self { next_id, recovered_at, unowned: BTreeMap::new(), owned: BTreeMap::new() };
-        for (name, NamedProducer { identity, owner }) in producers.named.iter() {
+        let Producers { first_id, next_id, recovered_at, secret, named, .. } = producers;
+        let mut stored = Self {
+            first_id,
+            next_id,
+            recovered_at,
+            secret,
+            unowned: BTreeMap::new(),
+            owned: BTreeMap::new(),
+        };
+        for (name, NamedProducer { identity, owner }) in named.iter() {
             let names = match owner {
                 Some(owner) => stored.owned.entry(Arc::clone(owner)).or_default(),
                 None => &mut stored.unowned,
@@ -98,7 +114,7 @@ impl From<Producers> for StoredProducers {
 impl Producers {
     /// No producers. The first one gets this id.
     pub(crate) fn starting_at(first_id: ProducerId) -> Self {
-        Self { next_id: first_id.get(), ..Self::default() }
+        Self { first_id: first_id.get(), next_id: first_id.get(), ..Self::default() }
     }
 
     /// Allocates a block of ids for producers without a name, and returns the first.
@@ -125,7 +141,17 @@ impl Producers {
 
     /// The newest epoch of a named producer; `None` for other producers.
     pub(crate) fn epoch(&self, id: ProducerId) -> Option<ProducerEpoch> {
-        self.epochs.get(&id).copied()
+        self.by_id.get(&id).map(|named| named.identity.epoch)
+    }
+
+    /// See [`Metadata::producer_owner`](crate::Metadata::producer_owner).
+    pub(crate) fn owner(&self, id: ProducerId) -> Option<&str> {
+        self.by_id.get(&id)?.owner.as_deref()
+    }
+
+    /// See [`Metadata::allocated_producer_ids`](crate::Metadata::allocated_producer_ids).
+    pub(crate) fn allocated(&self) -> Range<i64> {
+        self.first_id..self.next_id.saturating_add(i64::from(SKIPPED_IDS))
     }
 
     /// Starts a new epoch of a named producer. If all epochs are used, it gets a new id.
@@ -196,16 +222,17 @@ impl Producers {
             }
             self.owners.insert(Arc::clone(owner), names + 1);
         }
-        match self.named.insert(Arc::from(name), NamedProducer { identity, owner }) {
+        let producer = NamedProducer { identity, owner };
+        match self.named.insert(Arc::from(name), producer.clone()) {
             None => self.bytes += stored_bytes(name),
             Some(before) => {
-                self.epochs.remove(&before.identity.id);
+                self.by_id.remove(&before.identity.id);
                 if let Some(owner) = before.owner {
                     self.release_name(&owner);
                 }
             }
         }
-        self.epochs.insert(identity.id, identity.epoch);
+        self.by_id.insert(identity.id, producer);
     }
 
     /// Decreases the number of a subject's names.
@@ -295,14 +322,16 @@ mod tests {
     }
 
     #[test]
-    fn newest_epoch_is_found_by_id() {
-        let mut producers = Producers::default();
+    fn newest_epoch_owner_and_secret_are_stored() {
+        let mut producers = Producers { secret: Some(Secret::new("s")), ..Producers::default() };
         let unnamed = producers.allocate(1).unwrap();
         producers.init("billing", None).unwrap();
         let newest = producers.init("billing", Some(&owner("alice"))).unwrap();
         let stored = serde_json::to_string(&producers).unwrap();
         for producers in [producers, serde_json::from_str(&stored).unwrap()] {
             assert_eq!((producers.epoch(newest.id), producers.epoch(unnamed)), (Some(newest.epoch), None));
+            assert_eq!((producers.owner(newest.id), producers.owner(unnamed)), (Some("alice"), None));
+            assert_eq!(producers.secret, Some(Secret::new("s")));
         }
     }
 

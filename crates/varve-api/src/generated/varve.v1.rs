@@ -69,7 +69,8 @@ pub struct EncodedBatch {
 /// after it, so that it is not forgotten.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ProducerState {
-    /// Id, from InitProducer; not negative.
+    /// Id, from InitProducer; not negative. Only the subject that got it may use it
+    /// (PERMISSION_DENIED).
     #[prost(int64, tag = "1")]
     pub producer_id: i64,
     /// Epoch, from InitProducer; 0 to 32767. A higher epoch fences lower ones

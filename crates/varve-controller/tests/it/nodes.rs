@@ -192,7 +192,7 @@ fn ids_that_lost_commands_may_have_assigned_are_not_used_again() {
     assert_eq!(states, [NodeState::Lost, NodeState::Active, NodeState::Lost]);
     assert!(world.metadata.was_removed(id(4)), "it has joined without the knowledge of node 2");
     assert!(world.join("n4", "").id > id(NODES_MAX as u64));
-    let allocate = Command::AllocateProducerIds { count: 1 };
+    let allocate = Command::AllocateProducerIds { count: 1, secret: varve_controller::Secret::new("s") };
     let Ok(Response::ProducerIds(first)) = world.apply(allocate) else { panic!("there are free ids") };
     assert!(first.get() >= 1_000_000);
     world.apply_ok(create("new", 1, 1, &[]));

@@ -429,6 +429,26 @@ async fn denial_names_subject_object_action_and_rule() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn batch_with_the_producer_id_of_another_subject_displaces_no_record() {
+    let certificates = Certificates::new();
+    certificates.write("policy.csv", "p, root, *, *\np, alice, *, produce\np, bob, *, produce\n");
+    let node = start_secured(&certificates).await;
+    let mut root = log(&node, certificates.client("root")).await;
+    within(root.produce(values(&["first"]))).await.unwrap();
+    let mut alice = log(&node, certificates.client("alice")).await;
+    let mut bob = log(&node, certificates.client("bob")).await;
+    let identity = within(alice.init_producer(v1::InitProducerRequest::default())).await.unwrap();
+    let v1::InitProducerResponse { producer_id, producer_epoch } = identity.into_inner();
+    for first_sequence in 0..2 {
+        let producer = Some(v1::ProducerState { producer_id, producer_epoch, first_sequence });
+        let request = v1::ProduceRequest { producer, ..values(&["value"]) };
+        let denied = refused(within(bob.produce(request.clone())).await, Reason::PermissionDenied);
+        assert_eq!(denied.get(meta::OBJECT), Some("*"), "Kafka's error code depends on it");
+        assert!(!within(alice.produce(request)).await.unwrap().into_inner().duplicate);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn producer_name_belongs_to_its_first_user() {
     let certificates = Certificates::new();
     certificates.write("policy.csv", "p, root, *, *\np, alice, *, produce\np, bob, *, produce\n");
