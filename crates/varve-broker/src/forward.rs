@@ -263,6 +263,8 @@ pub struct Tail {
     pub log_start_offset: Offset,
     /// The first offset of an open transaction, or else the high watermark.
     pub last_stable_offset: Offset,
+    /// See [`Partition::stable_records_end`](varve_replica::Partition::stable_records_end).
+    pub stable_records_end: Offset,
     /// The offset after the last committed record.
     pub high_watermark: Offset,
     /// The leader's term.

@@ -50,10 +50,18 @@ impl Partition {
         Ok(read)
     }
 
-    /// The last stable offset, without the markers at the end of the log. A consumer that has come this far has no lag.
+    /// The high watermark, without the markers and aborted records at the end of the log. A consumer that has come this far
+    /// has no lag.
     #[must_use]
     pub fn records_end(&self) -> Offset {
         self.group().records_end()
+    }
+
+    /// The last stable offset, without the markers and aborted records before it. See
+    /// [`Transactions::stable_records_end`](varve_storage::Transactions::stable_records_end).
+    #[must_use]
+    pub fn stable_records_end(&self) -> Offset {
+        self.group().stable_records_end()
     }
 
     /// Whether the log ends inside a transaction of this epoch of a producer. Its next batch then needs no number.

@@ -71,8 +71,8 @@ impl EndState {
     /// log start offset. Without open transactions, the next offset.
     #[must_use]
     pub fn last_stable_offset(&self) -> Offset {
-        let oldest_open = self.transactions.open().map(|open| open.first_offset).min();
-        oldest_open.map_or(self.next_offset, |offset| offset.max(self.log_start_offset))
+        let oldest_open = self.transactions.oldest_open();
+        oldest_open.map_or(self.next_offset, |open| open.first_offset.max(self.log_start_offset))
     }
 
     /// Encodes the state as in a checkpoint.

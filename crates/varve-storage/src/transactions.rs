@@ -14,7 +14,7 @@ pub(crate) const OPEN_MAX: usize = 8192;
 /// Maximum for [`TransactionLimits::aborted_max`].
 pub(crate) const ABORTED_MAX: usize = 32_768;
 
-const OPEN_BYTES: usize = 8 + 2 + 8 + 8;
+const OPEN_BYTES: usize = 8 + 2 + 8 + 8 + 8 + 8;
 const ABORTED_BYTES: usize = 8 + 8 + 8;
 
 /// The transactions that decide which records of a partition are visible. This is state of its own, not derived from
@@ -24,8 +24,8 @@ pub struct Transactions {
     open: Arc<BTreeMap<ProducerId, OpenTransaction>>,
     /// The first offset of each aborted transaction whose marker is in the tail, by its producer and that marker.
     aborted: Arc<BTreeMap<(ProducerId, Offset), Offset>>,
-    /// The number of markers after the last batch of a producer.
-    trailing_markers: u64,
+    /// The number of offsets after the last *visible* record: one that is committed, or outside of transactions.
+    trailing_offsets: u64,
 }
 
 /// A transaction that has records in a partition, and no marker yet.
@@ -39,6 +39,11 @@ pub struct OpenTransaction {
     pub first_offset: Offset,
     /// The append time of that record.
     pub since: Timestamp,
+    /// The offset after its last record so far.
+    end: Offset,
+    /// The offset after the last visible record before it. Only an upper bound if a committed transaction has records both
+    /// before and after `first_offset`.
+    visible_before: Offset,
 }
 
 impl Transactions {
@@ -48,6 +53,12 @@ impl Transactions {
     /// The open transactions, in the order of their producers.
     pub fn open(&self) -> impl ExactSizeIterator<Item = &OpenTransaction> {
         self.open.values()
+    }
+
+    /// The open transaction with the lowest first offset. Committed reads wait for it.
+    #[must_use]
+    pub fn oldest_open(&self) -> Option<&OpenTransaction> {
+        self.open().min_by_key(|open| open.first_offset)
     }
 
     /// The open transaction of a producer.
@@ -62,10 +73,21 @@ impl Transactions {
         self.open.len() < limits.open_max && self.open.len() + self.aborted.len() < limits.aborted_max
     }
 
-    /// The number of markers after the last batch of a producer.
+    /// The offset after the last record that is not aborted, in a log that ends at `next_offset`.
     #[must_use]
-    pub fn trailing_markers(&self) -> u64 {
-        self.trailing_markers
+    pub fn records_end(&self, next_offset: Offset) -> Offset {
+        self.open().map(|open| open.end).fold(self.visible_end(next_offset), Offset::max)
+    }
+
+    /// The offset after the last record that a committed read returns, in a log that ends at `next_offset`. Can be later,
+    /// up to the last stable offset, if the oldest open transaction has begun inside another one.
+    #[must_use]
+    pub fn stable_records_end(&self, next_offset: Offset) -> Offset {
+        self.oldest_open().map_or(self.visible_end(next_offset), |oldest| oldest.visible_before)
+    }
+
+    fn visible_end(&self, next_offset: Offset) -> Offset {
+        Offset::new(next_offset.get().saturating_sub(self.trailing_offsets))
     }
 
     /// Whether so many transactions were aborted that [`Transactions::archive_target`] returns an offset.
@@ -116,26 +138,41 @@ impl Transactions {
     /// Applies an entry with a batch. Only reads the batch if it is transactional.
     pub(crate) fn apply(&mut self, entry: &Entry) {
         let batch = Batch::peek_is_transactional(&entry.body).then(|| entry.to_batch().ok()).flatten();
+        let Some((producer, epoch, _)) = batch.as_ref().and_then(Batch::producer) else {
+            self.trailing_offsets = 0;
+            return;
+        };
+        let mut visible_end = self.visible_end(entry.base_offset);
         if let Some(marker) = batch.as_ref().and_then(Batch::marker) {
-            self.trailing_markers = self.trailing_markers.saturating_add(1);
-            return self.end(marker, entry.base_offset);
+            visible_end = visible_end.max(self.end(marker, entry.base_offset).unwrap_or_default());
+        } else {
+            let end = entry.next_offset();
+            let new = OpenTransaction {
+                producer,
+                epoch,
+                first_offset: entry.base_offset,
+                since: entry.append_time,
+                end,
+                visible_before: visible_end,
+            };
+            Arc::make_mut(&mut self.open).entry(producer).or_insert(new).end = end;
         }
-        self.trailing_markers = 0;
-        if let Some((producer, epoch, _)) = batch.as_ref().and_then(Batch::producer)
-            && !self.open.contains_key(&producer)
-        {
-            let first_offset = entry.base_offset;
-            let open = OpenTransaction { producer, epoch, first_offset, since: entry.append_time };
-            Arc::make_mut(&mut self.open).insert(producer, open);
-        }
+        self.trailing_offsets = entry.next_offset().distance_from(visible_end).unwrap_or_default();
     }
 
-    fn end(&mut self, marker: Marker, offset: Offset) {
-        let Some(open) = self.open.get(&marker.producer).copied() else { return };
-        Arc::make_mut(&mut self.open).remove(&marker.producer);
+    /// Applies the marker at `offset`. Returns the offset after the last record that it commits, if any.
+    fn end(&mut self, marker: Marker, offset: Offset) -> Option<Offset> {
+        let ended = self.open.get(&marker.producer).copied()?;
+        let open = Arc::make_mut(&mut self.open);
+        open.remove(&marker.producer);
         if marker.outcome == TransactionOutcome::Abort {
-            Arc::make_mut(&mut self.aborted).insert((marker.producer, offset), open.first_offset);
+            Arc::make_mut(&mut self.aborted).insert((marker.producer, offset), ended.first_offset);
+            return None;
         }
+        for later in open.values_mut().filter(|other| other.first_offset > ended.first_offset) {
+            later.visible_before = later.visible_before.max(ended.end.min(later.first_offset));
+        }
+        Some(ended.end)
     }
 
     /// Forgets the aborted transactions that have no records from `offset` on.
@@ -151,13 +188,15 @@ impl Transactions {
 
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         let count = |len: usize| u32::try_from(len).expect("the transactions of a partition are bounded");
-        out.put_u64_le(self.trailing_markers);
+        out.put_u64_le(self.trailing_offsets);
         out.put_u32_le(count(self.open.len()));
         for open in self.open.values() {
             out.put_i64_le(open.producer.get());
             out.put_i16_le(open.epoch.get());
             out.put_u64_le(open.first_offset.get());
             out.put_i64_le(open.since.get());
+            out.put_u64_le(open.end.get());
+            out.put_u64_le(open.visible_before.get());
         }
         out.put_u32_le(count(self.aborted.len()));
         for ((producer, marker), first_offset) in self.aborted.iter() {
@@ -172,7 +211,7 @@ impl Transactions {
         let take_producer = |fields: &mut Bytes| fields.try_get_i64_le().ok().map(ProducerId::new);
         let take_offset =
             |fields: &mut Bytes| fields.try_get_u64_le().ok().map(Offset::new).filter(|o| *o <= Offset::MAX);
-        let trailing_markers = fields.try_get_u64_le().ok()?;
+        let trailing_offsets = fields.try_get_u64_le().ok()?;
         let mut open = BTreeMap::new();
         for _ in 0..fields.try_get_u32_le().ok()? {
             let transaction = OpenTransaction {
@@ -180,6 +219,8 @@ impl Transactions {
                 epoch: ProducerEpoch::new(fields.try_get_i16_le().ok()?),
                 first_offset: take_offset(fields)?,
                 since: Timestamp::new(fields.try_get_i64_le().ok()?),
+                end: take_offset(fields)?,
+                visible_before: take_offset(fields)?,
             };
             open.insert(transaction.producer, transaction);
         }
@@ -189,7 +230,7 @@ impl Transactions {
             let first_offset = take_offset(fields)?;
             aborted.insert((producer, take_offset(fields)?), first_offset);
         }
-        Some(Self { open: Arc::new(open), aborted: Arc::new(aborted), trailing_markers })
+        Some(Self { open: Arc::new(open), aborted: Arc::new(aborted), trailing_offsets })
     }
 }
 
@@ -273,6 +314,16 @@ pub(crate) mod tests {
             let stable = pending.values().map(|offsets| offsets[0]).min().unwrap_or(state.next_offset);
             prop_assert_eq!(state.last_stable_offset(), stable);
             prop_assert_eq!(EndState::decode(state.encode()), Some(state.clone()));
+
+            // Each batch has two records.
+            let end_of = |last: Option<&Offset>| last.map_or(Offset::new(0), |last| *last + 2);
+            let records_end = end_of(pending.values().flatten().chain(&visible).max());
+            prop_assert_eq!(state.transactions.records_end(state.next_offset), records_end);
+            let stable_records_end = end_of(visible.iter().filter(|offset| **offset < stable).max());
+            let found = state.transactions.stable_records_end(state.next_offset);
+            prop_assert!((stable_records_end..=stable).contains(&found));
+            // It is exact, unless a visible record may belong to a transaction that spans the last stable offset.
+            prop_assert!(found == stable_records_end || visible.iter().any(|offset| *offset > stable));
 
             for StoredBatch { batch, .. } in &log {
                 let is_pending = pending.values().flatten().any(|offset| *offset == batch.base_offset());

@@ -238,8 +238,9 @@ pub mod read_from {
         #[prost(message, tag = "2")]
         Time(::prost_types::Timestamp),
         /// This many offsets before the end of the partition (see ReadIsolation), or
-        /// the log start offset if that is later. There can be fewer records from
-        /// there on, because of gaps.
+        /// the log start offset if that is later. Unless it is 0, a committed read
+        /// counts from stable_records_end (see GetTailResponse). There can be fewer
+        /// records from there on, because of gaps.
         #[prost(uint64, tag = "3")]
         TailOffset(u64),
     }
@@ -435,6 +436,11 @@ pub struct GetTailResponse {
     /// the high watermark. To read to the end, use it as until_offset.
     #[prost(uint64, tag = "6")]
     pub last_stable_offset: u64,
+    /// The last stable offset without the ends of transactions and the aborted
+    /// records just before it. It can include some of them if the oldest open
+    /// transaction has begun inside another one.
+    #[prost(uint64, tag = "7")]
+    pub stable_records_end: u64,
 }
 /// InitProducerRequest requests the id and epoch of a producer.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5495,7 +5501,8 @@ pub struct GroupPosition {
     /// Number of records from the committed offset to the end. Without a committed
     /// offset, it counts all records if no member reads the topic, and is absent
     /// otherwise. It counts offsets, so it includes records that compaction has
-    /// removed.
+    /// removed, and those that wait for an open transaction. It is 0 if only
+    /// aborted records and the ends of transactions remain.
     #[prost(uint64, optional, tag = "8")]
     pub lag_records: ::core::option::Option<u64>,
     /// Time since the first of these records was appended.

@@ -81,13 +81,13 @@ async fn find_start(replica: &Partition, start: &ReadStart) -> Result<Offset, Re
             return Err(ReadError::BeyondTail { offset, log_start_offset, high_watermark });
         }
     }
-    let before_end = match start.at {
-        Start::Tail => 0,
-        Start::TailMinus(offsets) => offsets,
-        at => return replica.resolve(at, start.out_of_range == OutOfRange::Clamp).await,
+    let (end, offsets) = match (start.at, start.isolation) {
+        (Start::Tail | Start::TailMinus(0), isolation) => return Ok(progress.end(isolation)),
+        (Start::TailMinus(offsets), Isolation::ReadCommitted) => (replica.stable_records_end(), offsets),
+        (Start::TailMinus(offsets), Isolation::ReadUncommitted) => (progress.high_watermark, offsets),
+        (at, _) => return replica.resolve(at, start.out_of_range == OutOfRange::Clamp).await,
     };
-    let offset = progress.end(start.isolation).get().saturating_sub(before_end);
-    Ok(Offset::new(offset).max(progress.log_start_offset))
+    Ok(Offset::new(end.get().saturating_sub(offsets)).max(progress.log_start_offset))
 }
 
 /// Updates the high watermark before an offset beyond it is refused. A follower learns it from the leader, and a new
@@ -153,13 +153,22 @@ pub(crate) async fn tail(
 ) -> Result<Tail, ApiError> {
     barrier(target, replica, consistency).await?;
     let Progress { log_start_offset, last_stable_offset, high_watermark, term, .. } = replica.progress();
+    let stable_records_end = replica.stable_records_end().min(last_stable_offset);
     let mut log_start_time = None;
     let mut last_append_time = None;
     if let Some(last) = high_watermark.prev().filter(|last| *last >= log_start_offset) {
         log_start_time = append_time(replica, log_start_offset).await;
         last_append_time = append_time(replica, last).await;
     }
-    Ok(Tail { log_start_offset, last_stable_offset, high_watermark, term, log_start_time, last_append_time })
+    Ok(Tail {
+        log_start_offset,
+        last_stable_offset,
+        stable_records_end,
+        high_watermark,
+        term,
+        log_start_time,
+        last_append_time,
+    })
 }
 
 /// When the record at an offset was appended; `None` if it cannot be read. For a missing offset, this is the time of the

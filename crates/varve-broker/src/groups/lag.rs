@@ -30,8 +30,8 @@ pub struct PartitionLag {
     pub log_start_offset: Offset,
     /// The offset after the last committed record.
     pub high_watermark: Offset,
-    /// Records that the group has not committed yet, including those that compaction has removed since, up to the first
-    /// open transaction and without the markers at the end of the log. `None` without a committed offset.
+    /// Records that the group has not committed yet, including those that compaction has removed since, without the
+    /// markers and aborted records at the end of the log. `None` without a committed offset.
     pub records: Option<u64>,
     /// How long the first of them has waited, in milliseconds; `None` without a committed offset.
     pub time_ms: Option<u64>,

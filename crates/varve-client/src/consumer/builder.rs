@@ -34,8 +34,8 @@ pub enum ReadFrom {
     Offset(Offset),
     /// At the first record appended at or after this time.
     Time(Timestamp),
-    /// This many offsets before the end, or at the log start offset. There can be fewer records from there on, because of
-    /// gaps.
+    /// This many offsets before the end, or at the log start offset. [`Isolation::ReadCommitted`] does not count the gap that
+    /// transactions leave at the end. There can be fewer records from there on, because of other gaps.
     Last(u64),
 }
 
@@ -77,6 +77,14 @@ impl Isolation {
         match self {
             Self::ReadCommitted => v1::ReadIsolation::Committed,
             Self::ReadUncommitted => v1::ReadIsolation::Uncommitted,
+        }
+    }
+
+    /// The offset from which [`ReadFrom::Last`] counts.
+    pub(crate) fn records_end(self, tail: &v1::GetTailResponse) -> u64 {
+        match self {
+            Self::ReadCommitted => tail.stable_records_end,
+            Self::ReadUncommitted => tail.high_watermark,
         }
     }
 

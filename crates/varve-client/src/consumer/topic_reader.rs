@@ -190,9 +190,10 @@ impl TopicReader {
             }
             ReadFrom::Offset(offset) => Position::At(offset),
             ReadFrom::Time(time) => Position::Since(time),
-            ReadFrom::End => Position::At(end),
+            ReadFrom::End | ReadFrom::Last(0) => Position::At(end),
             ReadFrom::Last(records) => {
-                let start = end.get().saturating_sub(records).max(tail.log_start_offset);
+                let start =
+                    options.isolation.records_end(&tail).saturating_sub(records).max(tail.log_start_offset);
                 Position::At(Offset::new(start))
             }
         };

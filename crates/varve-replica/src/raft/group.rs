@@ -384,9 +384,13 @@ impl RaftGroup {
     /// See [`Partition::records_end`](crate::Partition::records_end).
     pub(crate) fn records_end(&self) -> Offset {
         let applied = self.applied.borrow();
-        let before_markers =
-            applied.next_offset.get().saturating_sub(applied.transactions.trailing_markers());
-        Offset::new(before_markers).min(applied.last_stable_offset()).max(applied.log_start_offset)
+        applied.transactions.records_end(applied.next_offset).max(applied.log_start_offset)
+    }
+
+    /// See [`Partition::stable_records_end`](crate::Partition::stable_records_end).
+    pub(crate) fn stable_records_end(&self) -> Offset {
+        let applied = self.applied.borrow();
+        applied.transactions.stable_records_end(applied.next_offset).max(applied.log_start_offset)
     }
 
     fn if_recent(&self, leader: Option<NodeId>) -> Option<NodeId> {

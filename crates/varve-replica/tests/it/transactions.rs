@@ -263,6 +263,22 @@ async fn a_repeated_or_late_marker_ends_no_other_transaction() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn records_end_before_markers_and_aborted_records_but_not_before_open_transactions() {
+    let mut scenario = Scenario::new().await;
+    let ends = |leader: Partition| (leader.stable_records_end().get(), leader.records_end().get());
+    scenario.send(1, 0, 1, "a").await;
+    scenario.end(1, 1, Commit).await;
+    assert_eq!(ends(scenario.leader().await), (1, 1));
+    scenario.send(1, 1, 2, "a").await;
+    scenario.send_plain("b").await;
+    scenario.send(1, 2, 2, "a").await;
+    scenario.restart_all().await;
+    assert_eq!(ends(scenario.leader().await), (1, 5));
+    scenario.end(1, 2, Abort).await;
+    assert_eq!(ends(scenario.leader().await), (4, 4));
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_sweep_only_aborts_the_transaction_that_it_has_seen() {
     let scenario = Scenario::new().await;
     let leader = scenario.leader().await;

@@ -186,6 +186,7 @@ impl LogService for LogApi {
                 log_start_offset: tail.log_start_offset.get(),
                 high_watermark: tail.high_watermark.get(),
                 last_stable_offset: tail.last_stable_offset.get(),
+                stable_records_end: tail.stable_records_end.get(),
                 term: tail.term.get(),
                 log_start_time: tail.log_start_time.map(to_proto_time),
                 last_append_time: tail.last_append_time.map(to_proto_time),

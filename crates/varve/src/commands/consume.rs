@@ -45,7 +45,8 @@ records that were printed. A command that joins later continues there, and --fro
 
 While a transaction is open, a partition ends before its first record, unless --isolation is uncommitted.
 
-Compaction and transactions leave gaps in the offsets. --from -N begins N offsets before the end, and can then print fewer than N records.
+Compaction and transactions leave gaps in the offsets. --from -N begins N offsets before the end of the last committed record, and \
+can then print fewer than N records.
 
 With --key, the servers search for the records: by the index of a compacted topic, and otherwise by a scan. -n counts the records with \
 the key, but --from -N counts all offsets. `varve get` prints the newest value of a key.

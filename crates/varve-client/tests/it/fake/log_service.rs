@@ -87,6 +87,7 @@ impl LogService for Node {
             log_start_offset: state.partitions[partition as usize].log_start,
             high_watermark: state.high_watermark(self.id, partition),
             last_stable_offset: state.high_watermark(self.id, partition),
+            stable_records_end: state.high_watermark(self.id, partition),
             ..Default::default()
         }))
     }

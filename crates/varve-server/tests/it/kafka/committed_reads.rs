@@ -152,6 +152,10 @@ async fn check_grpc(node: &mut TestNode) {
     let end = Some(v1::ReadFrom { start: Some(v1::read_from::Start::TailOffset(0)), clamp: false });
     let piece = within(node.log.consume(v1::ConsumeRequest { from: end, ..from(0) })).await.unwrap();
     assert_eq!(piece.into_inner().next_offset, 5);
+    // A distance from the end does not count the marker.
+    let last = Some(v1::ReadFrom { start: Some(v1::read_from::Start::TailOffset(1)), clamp: false });
+    let piece = within(node.log.consume(v1::ConsumeRequest { from: last, ..from(0) })).await.unwrap();
+    assert_eq!(offsets_in(piece.get_ref()), [3]);
     // A read until a time does not wait for a transaction that began at that time.
     let isolation = v1::ReadIsolation::Uncommitted.into();
     let open = within(node.log.consume(v1::ConsumeRequest { isolation, ..from(5) })).await.unwrap();
