@@ -298,7 +298,7 @@ impl FileReader {
     ) -> Result<Option<T>, FormatError> {
         let malformed = |_| damaged(block.position, "a record is malformed");
         self.visit_frames(block, from, |(StoredBatch { term, batch, .. }, _)| {
-            if batch.max_timestamp() < time {
+            if batch.is_marker() || batch.max_timestamp() < time {
                 return Ok(ControlFlow::Continue(()));
             }
             for record in &batch.records(&Limits::default()).map_err(malformed)? {

@@ -144,12 +144,15 @@ impl FileWriter {
 
     /// Adds a frame to the last block if it fits, or else to a new one.
     fn index_frame(&mut self, stored: &StoredBatch) {
+        // Searches by create time do not find markers.
+        let max_create_time =
+            if stored.batch.is_marker() { Timestamp::new(i64::MIN) } else { stored.batch.max_timestamp() };
         let frame = Block {
             position: self.position,
             size_bytes: (FRAME_HEADER_BYTES + stored.batch.size_bytes()) as u64,
             last_offset: stored.batch.last_offset(),
             max_append_time: stored.append_time,
-            max_create_time: stored.batch.max_timestamp(),
+            max_create_time,
         };
         self.position += frame.size_bytes;
         match self.blocks.last_mut() {

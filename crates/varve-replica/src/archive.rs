@@ -132,7 +132,7 @@ impl Partition {
     /// The first committed record with a create time of at least `time`; `None` if there is none. Producers set the
     /// create times, which can be in any order, while [`Start::Time`](crate::Start::Time) refers to append times.
     ///
-    /// `isolation` only sets where the search ends: it also finds aborted records and markers.
+    /// `isolation` only sets where the search ends: it never finds aborted records or markers.
     ///
     /// Blocks on the disk, and decompresses batches: the caller limits how many searches run at a time.
     ///
@@ -150,7 +150,8 @@ impl Partition {
                     return Ok(Some(found));
                 }
             }
-            let found = self.log().offset_at_create_time(time, self.progress().end(isolation));
+            let end = self.progress().end(isolation);
+            let found = self.log().offset_at_create_time(time, end, &self.group().applied_transactions().0);
             found.map_err(|error| self.tail_error(log_start, error))
         })
     }
@@ -162,7 +163,8 @@ impl Partition {
     /// As for [`Partition::offset_at_create_time`].
     pub fn max_create_time(&self, isolation: Isolation) -> Result<Option<TimestampedOffset>, ReadError> {
         self.search(|manifest, log_start| {
-            let in_tail = self.log().max_create_time(self.progress().end(isolation));
+            let end = self.progress().end(isolation);
+            let in_tail = self.log().max_create_time(end, &self.group().applied_transactions().0);
             let mut best = in_tail.map_err(|error| self.tail_error(log_start, error))?;
             let rank = |found: &TimestampedOffset| (found.create_time, Reverse(found.offset));
             // The manifest has an upper bound for each file, because only a part of a file may count.

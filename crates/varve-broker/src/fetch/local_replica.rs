@@ -116,7 +116,7 @@ pub(super) async fn barrier(
 
 /// Finds a record of this node's replica by its create time: the first one with `time` or a later one, or without
 /// `time` the one with the greatest. Includes every record that was committed before this call, up to the end that
-/// `isolation` has. As in Kafka, the result can be an aborted record or a marker.
+/// `isolation` has. Unlike in Kafka, the result is never an aborted record or a marker.
 ///
 /// # Errors
 /// If the partition has no leader, or the records cannot be read.

@@ -9,7 +9,8 @@ use varve_env::ManualClock;
 use varve_env::disk::FaultyDisk;
 use varve_env::store::{MemoryStores, ObjectStore, Stores};
 use varve_replica::{
-    ArchivedLog, CompactionLimits, FileStores, Newest, Partition, PlacePolicy, Produce, ProduceError,
+    ArchivedLog, CompactionLimits, FileStores, Isolation, Newest, Partition, PlacePolicy, Produce,
+    ProduceError,
 };
 use varve_storage::{BoundedRead, TransactionLimits};
 use varve_types::TransactionOutcome::{Abort, Commit};
@@ -424,6 +425,25 @@ async fn a_backup_has_only_committed_records() {
     let _source = scenario.0.replace_partition().await;
     assert_eq!(within(scenario.leader().await.import(&log, None)).await.unwrap(), mark.end);
     scenario.assert_reads(&[2], 6, 6).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_search_by_time_finds_no_marker_and_no_aborted_record() {
+    let mut scenario = Scenario::new().await;
+    scenario.send(1, 0, 1, "a").await;
+    scenario.end(1, 1, Abort).await;
+    scenario.send(1, 1, 2, "a").await;
+    scenario.end(1, 2, Commit).await;
+    // In the tail, and then in a file that ends with a marker. Markers have a later create time than the records.
+    for _ in 0..2 {
+        let leader = scenario.leader().await;
+        for isolation in [Isolation::ReadCommitted, Isolation::ReadUncommitted] {
+            let at = |time| leader.offset_at_create_time(Timestamp::new(time), isolation).unwrap();
+            let found = [at(1), at(2), leader.max_create_time(isolation).unwrap()];
+            assert_eq!(found.map(|found| found.map(|found| found.offset.get())), [Some(2), None, Some(2)]);
+        }
+        scenario.compact().await;
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -6,7 +6,7 @@
 use super::LogInner;
 use super::state::LogState;
 use crate::sparse_index::{ANY_CREATE_TIME, EntryRange, INDEX_INTERVAL_BYTES};
-use crate::{Damage, Entry, EntryKind, ReadError, TimestampedOffset};
+use crate::{Damage, Entry, EntryKind, ReadError, TimestampedOffset, Transactions};
 use std::cmp::Reverse;
 use std::sync::Arc;
 use varve_types::{BatchError, Limits, Offset, Timestamp};
@@ -25,6 +25,8 @@ struct Search {
     wanted: Wanted,
     start: Offset,
     end: Offset,
+    /// They tell which batches are aborted.
+    transactions: Transactions,
     /// The best record so far.
     best: Option<TimestampedOffset>,
 }
@@ -60,7 +62,9 @@ impl Search {
 
     fn search_entry(&mut self, entry: &Entry) -> Result<(), BatchError> {
         let batch = entry.to_batch()?;
-        if !self.can_improve(batch.max_timestamp(), batch.base_offset()) {
+        if !self.can_improve(batch.max_timestamp(), batch.base_offset())
+            || self.transactions.is_hidden(&batch)
+        {
             return Ok(());
         }
         for record in &batch.records(&Limits::default())? {
@@ -81,10 +85,12 @@ impl LogInner {
         self: &Arc<Self>,
         wanted: Wanted,
         before: Offset,
+        transactions: &Transactions,
     ) -> Result<Option<TimestampedOffset>, ReadError> {
         let (mut search, segments) = {
             let state = self.lock();
-            let search = Search { wanted, start: state.tail_start, end: before, best: None };
+            let transactions = transactions.clone();
+            let search = Search { wanted, start: state.tail_start, end: before, transactions, best: None };
             let segments = (0..state.segments.all().len()).map(|place| state.segment_range(place));
             let segments = search.candidates(segments);
             (search, segments)

@@ -22,7 +22,7 @@ use crate::writer_queue::WriterQueue;
 use crate::{
     AppendError, Damage, EndState, Entry, LogId, OpenError, OpenTransaction, PartitionConfig, ProducerCheck,
     ProducerStatus, ReadError, Retention, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, StopReason,
-    TransactionLimits, TruncateError,
+    TransactionLimits, Transactions, TruncateError,
 };
 use archive::ArchiveDir;
 use bytes::Bytes;
@@ -417,7 +417,7 @@ impl PartitionLog {
 
     /// The first record before offset `before` with a create time of at least `time`; `None` if there is none.
     /// Producers set the create times, which can be in any order. To find only committed records, pass the high
-    /// watermark as `before`. May block on the disk.
+    /// watermark as `before`. Skips markers, and the records that `transactions` know as aborted. May block on the disk.
     ///
     /// # Errors
     /// If a batch that may contain the record is damaged or cannot be read.
@@ -425,17 +425,22 @@ impl PartitionLog {
         &self,
         time: Timestamp,
         before: Offset,
+        transactions: &Transactions,
     ) -> Result<Option<TimestampedOffset>, ReadError> {
-        self.0.find_by_create_time(Wanted::AtOrAfter(time), before)
+        self.0.find_by_create_time(Wanted::AtOrAfter(time), before, transactions)
     }
 
     /// The record with the greatest create time before offset `before`, the first one if there are several; `None` if
-    /// there are no records. May block on the disk.
+    /// there are no records. Skips and blocks like [`PartitionLog::offset_at_create_time`].
     ///
     /// # Errors
     /// As for [`PartitionLog::offset_at_create_time`].
-    pub fn max_create_time(&self, before: Offset) -> Result<Option<TimestampedOffset>, ReadError> {
-        self.0.find_by_create_time(Wanted::Latest, before)
+    pub fn max_create_time(
+        &self,
+        before: Offset,
+        transactions: &Transactions,
+    ) -> Result<Option<TimestampedOffset>, ReadError> {
+        self.0.find_by_create_time(Wanted::Latest, before, transactions)
     }
 
     /// Durably removes all entries after `last_kept` (`None`: all entries), then calls `done`. Appends are rejected

@@ -3,7 +3,7 @@
 use crate::harness::*;
 use std::path::Path;
 use varve_env::disk::{CrashMode, Disk};
-use varve_storage::{Entry, PartitionLog, ReadError, TimestampedOffset};
+use varve_storage::{Entry, PartitionLog, ReadError, TimestampedOffset, Transactions};
 use varve_types::{BatchBuilder, Compression, Offset, Term, Timestamp};
 
 /// An entry of about 3 KB with three records, created at `time`, 5 ms later, and 5 ms earlier.
@@ -41,11 +41,11 @@ fn record(offset: u64, time: i64, term: u64) -> Option<TimestampedOffset> {
 }
 
 fn find(log: &PartitionLog, time: i64, before: u64) -> Option<TimestampedOffset> {
-    log.offset_at_create_time(Timestamp::new(time), Offset::new(before)).unwrap()
+    log.offset_at_create_time(Timestamp::new(time), Offset::new(before), &Transactions::default()).unwrap()
 }
 
 fn latest(log: &PartitionLog, before: u64) -> Option<TimestampedOffset> {
-    log.max_create_time(Offset::new(before)).unwrap()
+    log.max_create_time(Offset::new(before), &Transactions::default()).unwrap()
 }
 
 #[test]
@@ -146,8 +146,12 @@ fn damage_is_reported_if_it_may_contain_the_record() {
     world.disk.flip(&paths[1], position as u64, 1).unwrap();
     let search = |world: &World, index: u64| {
         let (storage, log) = world.open_log();
-        let found = log.offset_at_create_time(Timestamp::new(index as i64 * 10), Offset::MAX);
-        let latest = log.max_create_time(Offset::MAX).unwrap();
+        let found = log.offset_at_create_time(
+            Timestamp::new(index as i64 * 10),
+            Offset::MAX,
+            &Transactions::default(),
+        );
+        let latest = log.max_create_time(Offset::MAX, &Transactions::default()).unwrap();
         assert_eq!(latest, record(298, 995, 1), "other segments are not read");
         world.close(storage, log);
         found

@@ -5,7 +5,9 @@ use proptest::prelude::*;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use varve_env::disk::{CrashMode, Disk};
-use varve_storage::{Entry, EntryKind, PartitionLog, ProducerCheck, Storage, TimestampedOffset};
+use varve_storage::{
+    Entry, EntryKind, PartitionLog, ProducerCheck, Storage, TimestampedOffset, Transactions,
+};
 use varve_types::{BatchBuilder, Compression, Index, Offset, ProducerEpoch, ProducerId, Sequence, Timestamp};
 
 /// A step of a history.
@@ -377,12 +379,16 @@ impl Run {
             let searched = model.records.get(model.log_start as usize..before as usize).unwrap_or_default();
             let latest = searched.iter().max_by_key(|record| (record.create_time, Reverse(record.offset)));
             let before = Offset::new(before);
-            assert_eq!(log.max_create_time(before).unwrap(), latest.copied(), "before {before}");
+            assert_eq!(
+                log.max_create_time(before, &Transactions::default()).unwrap(),
+                latest.copied(),
+                "before {before}"
+            );
             let last = latest.map_or(0, |latest| latest.create_time.get());
             for wanted in [0, last / 2, last, last + 1] {
                 let wanted = Timestamp::new(wanted);
                 let expected = searched.iter().find(|record| record.create_time >= wanted);
-                let found = log.offset_at_create_time(wanted, before).unwrap();
+                let found = log.offset_at_create_time(wanted, before, &Transactions::default()).unwrap();
                 assert_eq!(found, expected.copied(), "at {wanted} before {before}");
             }
         }
