@@ -20,7 +20,8 @@ pub struct Get {
 
 impl Client {
     /// Finds the newest record with a key. Awaiting the result returns `None` if the topic has no such record, and a
-    /// record without a value if the key was deleted and compaction has not removed the tombstone yet.
+    /// record without a value if the key was deleted and compaction has not removed the tombstone yet. Records of open and
+    /// aborted transactions do not count, but an open transaction hides no others.
     ///
     /// The servers use the index of a compacted topic, and scan the records that have none. In a large topic without
     /// compaction this can take long: the time limit of a call applies to each part of the search.

@@ -4,13 +4,14 @@
 //! calls, so another replica can continue. A call also returns when it reaches a part of a file that is not cached. It
 //! only fails with [`ReadError::NotCached`] if it has made no progress, so the cache never has to hold much for it.
 
+use std::collections::BTreeMap;
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use varve_archive::{FileEntry, Manifest};
-use varve_storage::{BoundedRead, StoredBatch, Transactions};
-use varve_types::{BatchError, Limits, Offset, Timestamp};
+use varve_storage::{BoundedRead, EndState, StoredBatch, Transactions};
+use varve_types::{Batch, BatchError, Limits, Offset, ProducerId, Timestamp};
 
 use crate::{Partition, Progress, ReadError};
 
@@ -54,8 +55,14 @@ pub enum Newest {
 /// How far a search for the newest record has come.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Searched {
-    /// These offsets have no record with the key.
+    /// These offsets had no committed record with the key at the first call. They end at its high watermark.
     pub offsets: Range<Offset>,
+    /// The last stable offset at the first call. It rises while the later records are searched again.
+    pub stable_end: Offset,
+    /// The first offsets of the transactions that were open at the first call, as far as they are before `offsets`. Their
+    /// records do not count even after a commit, because the search may have passed newer ones.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub open: BTreeMap<ProducerId, Offset>,
     /// The records before `offsets` have at most this append time; `None` if it is not known yet.
     pub time: Option<Timestamp>,
     /// The version of the manifest at the first call.
@@ -86,29 +93,32 @@ impl Partition {
         read
     }
 
-    /// Finds the newest committed record with a key. `searched` is the result of the previous call, if that was
-    /// incomplete. The record was the newest at some time between the first call and the last one.
+    /// Finds the newest committed record with a key, also behind open transactions. `searched` is the result of the previous
+    /// call, if that was incomplete. The record is the newest at the first call, or a later one.
     ///
     /// Blocks like [`Partition::read_key`].
     ///
     /// # Errors
-    /// If `searched` ends beyond the last stable offset, or the data is damaged, missing on this replica, or not cached.
+    /// If `searched` ends beyond the high watermark, or the data is damaged, missing on this replica, or not cached.
     pub fn find_newest(&self, key: &[u8], searched: Option<Searched>) -> Result<Newest, ReadError> {
         let mut search = KeySearch::begin(self, key);
         let Progress { log_start_offset, high_watermark, .. } = search.progress;
         let version = search.manifest.version();
         let log_start = log_start_offset;
-        let searched = searched.unwrap_or(Searched {
-            offsets: search.stable_end..search.stable_end,
+        let searched = searched.unwrap_or_else(|| Searched {
+            offsets: high_watermark..high_watermark,
+            stable_end: search.stable_end,
+            open: search.transactions.open().map(|open| (open.producer, open.first_offset)).collect(),
             time: None,
             version,
             log_start,
         });
         let offset = searched.offsets.end.max(searched.offsets.start);
-        if offset > search.stable_end {
+        if offset > high_watermark {
             return Err(ReadError::BeyondTail { offset, log_start_offset, high_watermark });
         }
         let mut reached = searched.clone();
+        search.skipped.clone_from(&searched.open);
         let newest = search.newest(&mut reached);
         if search.is_outdated() || matches!(newest, Err(ReadError::Trimmed { .. })) {
             return Ok(Newest::Incomplete(searched));
@@ -127,20 +137,32 @@ struct KeySearch<'a> {
     partition: &'a Partition,
     key: &'a [u8],
     manifest: Arc<Manifest>,
+    /// With the high watermark of `transactions`.
     progress: Progress,
     transactions: Transactions,
-    /// The last stable offset, at which the search ends.
+    /// The last stable offset of `transactions`.
     stable_end: Offset,
+    /// See [`Searched::open`].
+    skipped: BTreeMap<ProducerId, Offset>,
     work_bytes: usize,
 }
 
 impl<'a> KeySearch<'a> {
     fn begin(partition: &'a Partition, key: &'a [u8]) -> Self {
-        // In this order, every record that has replaced one in the archive is below the last stable offset.
-        let manifest = partition.manifest();
-        let progress = partition.progress();
-        let (transactions, stable_end) = partition.group().applied_transactions();
-        Self { partition, key, manifest, progress, transactions, stable_end, work_bytes: 0 }
+        let applied = partition.group().applied_state();
+        let stable_end = applied.last_stable_offset();
+        let progress = Progress { high_watermark: applied.next_offset, ..partition.progress() };
+        let EndState { manifest, transactions, .. } = applied;
+        Self {
+            partition,
+            key,
+            manifest,
+            progress,
+            transactions,
+            stable_end,
+            skipped: BTreeMap::new(),
+            work_bytes: 0,
+        }
     }
 
     /// Whether a compaction or a trim has removed records or files during the call. Its result is then discarded.
@@ -184,16 +206,18 @@ impl<'a> KeySearch<'a> {
             return self.newest_in_archive(searched);
         }
         // Since the first call, a compaction or a trim may have removed the record after a newer one was appended.
-        // So the archive is only searched once the searched offsets reach the last stable offset again.
-        let appended = searched.offsets.end.max(self.progress.log_start_offset)..self.stable_end;
+        // So the archive is only searched after the records that have become stable since.
+        searched.open.clear();
+        self.skipped.clear();
+        let appended = searched.stable_end.max(self.progress.log_start_offset)..self.stable_end;
         let mut found = None;
-        searched.offsets.end = self.scan(appended, WORK_BYTES, |stored, last_match| {
+        searched.stable_end = self.scan(appended, WORK_BYTES, |stored, last_match| {
             found = found_in(stored, last_match).or(found.take());
             Ok(ControlFlow::Continue(()))
         })?;
         match found {
             Some(found) => Ok(found),
-            None if searched.offsets.end < self.stable_end => Ok(Newest::Incomplete(searched.clone())),
+            None if searched.stable_end < self.stable_end => Ok(Newest::Incomplete(searched.clone())),
             None => self.newest_in_archive(searched),
         }
     }
@@ -228,6 +252,7 @@ impl<'a> KeySearch<'a> {
             }
             length = (end.get() - start.get()).saturating_mul(2);
             searched.offsets.start = start;
+            searched.open.retain(|_, first_offset| *first_offset < start);
             searched.time = first_time;
         }
         Ok(None)
@@ -354,10 +379,19 @@ impl<'a> KeySearch<'a> {
         }
     }
 
+    fn is_committed(&self, batch: &Batch) -> bool {
+        if !batch.is_transactional() {
+            return true;
+        }
+        let skipped_from = batch.producer().and_then(|(producer, ..)| self.skipped.get(&producer));
+        let is_skipped = skipped_from.is_some_and(|from| *from <= batch.base_offset());
+        !(is_skipped || self.transactions.is_hidden(batch) || self.transactions.is_open(batch))
+    }
+
     /// The offset of the last record of a batch that has the key, is not trimmed, and is before `until`. The index only
     /// knows a part of the hash of each key, so this compares the keys themselves.
     fn last_match(&mut self, stored: &StoredBatch, until: Offset) -> Result<Option<Offset>, ReadError> {
-        if self.transactions.is_hidden(&stored.batch) {
+        if !self.is_committed(&stored.batch) {
             self.work_bytes += stored.batch.size_bytes();
             return Ok(None);
         }

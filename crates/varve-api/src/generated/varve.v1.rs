@@ -817,9 +817,10 @@ pub mod log_service_client {
                 .insert(GrpcMethod::new("varve.v1.LogService", "ConsumeStream"));
             self.inner.server_streaming(req, path, codec).await
         }
-        /// Get returns the newest record with a key that READ_ISOLATION_COMMITTED can
-        /// read. It uses the index of a compacted topic, and scans the records that
-        /// have none. Errors: NOT_LEADER, NO_LEADER and DATA_LOSS.
+        /// Get returns the newest record with a key, except those of open and aborted
+        /// transactions. It also finds records behind an open transaction. It uses the
+        /// index of a compacted topic, and scans the records that have none. Errors:
+        /// NOT_LEADER, NO_LEADER and DATA_LOSS.
         pub async fn get(
             &mut self,
             request: impl tonic::IntoRequest<super::GetRequest>,
@@ -958,9 +959,10 @@ pub mod log_service_server {
         > {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
-        /// Get returns the newest record with a key that READ_ISOLATION_COMMITTED can
-        /// read. It uses the index of a compacted topic, and scans the records that
-        /// have none. Errors: NOT_LEADER, NO_LEADER and DATA_LOSS.
+        /// Get returns the newest record with a key, except those of open and aborted
+        /// transactions. It also finds records behind an open transaction. It uses the
+        /// index of a compacted topic, and scans the records that have none. Errors:
+        /// NOT_LEADER, NO_LEADER and DATA_LOSS.
         async fn get(
             &self,
             request: tonic::Request<super::GetRequest>,

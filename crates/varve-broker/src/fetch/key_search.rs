@@ -165,6 +165,8 @@ impl Broker {
         let mut read = FetchRequest::from_offset(offset, OutOfRange::Refuse);
         read.until = Some(offset.next());
         read.start.min_offset = read.until;
+        // The record is committed, but can be behind an open transaction.
+        read.start.isolation = Isolation::ReadUncommitted;
         match self.fetch(ctx, &topic.partition(partition)?, &read, Duration::ZERO, budget).await {
             Ok(piece) if !piece.records.is_empty() => Ok(NewestRecord::Found { partition, piece }),
             Err(error) if error.reason != Reason::OffsetTrimmed => Err(error),
@@ -299,7 +301,7 @@ pub(crate) async fn find_newest(
     // The first step may have run on another replica. This one has to be at least as current as that was.
     let min_offset = searched.as_ref().map(|searched| searched.offsets.end);
     let consistency = if min_offset.is_some() { Consistency::Committed } else { consistency };
-    let isolation = Isolation::ReadCommitted;
+    let isolation = Isolation::ReadUncommitted;
     let start =
         ReadStart { at: Start::Tail, out_of_range: OutOfRange::Clamp, consistency, isolation, min_offset };
     begin_read(target, replica, &start).await?;

@@ -381,6 +381,11 @@ impl RaftGroup {
         (applied.transactions.clone(), applied.last_stable_offset())
     }
 
+    /// The state after the last applied entry, without the producers.
+    pub(crate) fn applied_state(&self) -> EndState {
+        self.applied.borrow().clone()
+    }
+
     /// See [`Partition::records_end`](crate::Partition::records_end).
     pub(crate) fn records_end(&self) -> Offset {
         let applied = self.applied.borrow();

@@ -57,7 +57,7 @@ fn all(partition: &Partition, key: &str, range: Range<u64>) -> Vec<u64> {
 }
 
 /// The offset of the newest record with a key.
-fn newest(partition: &Partition, key: &str, mut searched: Option<Searched>) -> Option<u64> {
+pub(crate) fn newest(partition: &Partition, key: &str, mut searched: Option<Searched>) -> Option<u64> {
     for _ in 0..100 {
         match partition.find_newest(key.as_bytes(), searched).unwrap() {
             Newest::Found { offset, .. } => return Some(offset.get()),

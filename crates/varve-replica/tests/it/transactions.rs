@@ -3,6 +3,7 @@
 use crate::archive::POLICY;
 use crate::cluster::{Cluster, START_MS, retry, until};
 use crate::fixture::{produce, within};
+use crate::key_search::newest;
 use std::sync::Arc;
 use std::time::Duration;
 use varve_env::ManualClock;
@@ -444,6 +445,39 @@ async fn a_search_by_time_finds_no_marker_and_no_aborted_record() {
         }
         scenario.compact().await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_newest_committed_record_is_found_behind_an_open_transaction() {
+    let scenario = Scenario::new().await;
+    let leader = scenario.leader().await;
+    scenario.send_plain("a").await;
+    scenario.send(1, 0, 1, "b").await;
+    scenario.send_plain("a").await;
+    scenario.send(2, 0, 1, "c").await;
+    scenario.end(2, 1, Commit).await;
+    scenario.send(2, 1, 2, "c").await;
+    scenario.end(2, 2, Abort).await;
+    scenario.send(1, 1, 1, "a").await;
+    assert_eq!(["a", "b", "c"].map(|key| newest(&leader, key, None)), [Some(2), None, Some(3)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_commit_during_a_search_reveals_no_value_that_the_transaction_has_replaced() {
+    let mut scenario = Scenario::new().await;
+    let leader = scenario.leader().await;
+    scenario.send_plain("a").await;
+    scenario.send(1, 0, 1, "a").await;
+    for _ in 0..10 {
+        scenario.try_send(record(0, 0, "filler", &vec![0; 1_000_000]), None).await.unwrap();
+    }
+    scenario.send(1, 1, 1, "a").await;
+    let Ok(Newest::Incomplete(searched)) = leader.find_newest(b"a", None) else { panic!("it is one call") };
+    scenario.end(1, 1, Commit).await;
+    assert_eq!(newest(&leader, "a", Some(searched.clone())), Some(0));
+    // This removes the older records, and the search has passed the newest one.
+    scenario.compact().await;
+    assert_eq!(newest(&leader, "a", Some(searched)), Some(12));
 }
 
 #[tokio::test(start_paused = true)]
