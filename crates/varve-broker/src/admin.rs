@@ -708,6 +708,7 @@ mod tests {
             let size = ReplicaSize {
                 log_start_offset: Offset::new(0),
                 last_stable_offset: high_watermark,
+                oldest_open: None,
                 high_watermark,
                 size_bytes: 1,
                 archive: crate::ArchiveSummary::default(),

@@ -460,9 +460,9 @@ impl Broker {
                     Duration::from_millis(time.get().abs_diff(end.time.get())).min(CLOCK_CHECK_INTERVAL)
                 }
                 Some(end) if end.next_offset <= offset => return,
-                Some(LogEnd { oldest_open: Some((first, since)), .. }) if first <= offset => {
+                Some(LogEnd { oldest_open: Some(open), .. }) if open.first_offset <= offset => {
                     // Append times never decrease, so the read need not wait for a transaction that began too late.
-                    if since >= time {
+                    if open.since >= time {
                         return;
                     }
                     OPEN_TRANSACTION_PAUSE

@@ -24,7 +24,8 @@ use varve_replica::{
 };
 use varve_storage::{BoundedRead, StoredBatch};
 use varve_types::{
-    ApiError, Batch, Index, Marker, NodeId, Offset, PartitionId, Reason, Term, Timestamp, TransactionNumber,
+    ApiError, Batch, Index, Marker, NodeId, Offset, PartitionId, ProducerId, Reason, Term, Timestamp,
+    TransactionNumber,
 };
 
 use crate::error::timed_out;
@@ -282,8 +283,25 @@ pub(crate) struct LogEnd {
     pub(crate) next_offset: Offset,
     /// Later records get this append time, or a later one.
     pub(crate) time: Timestamp,
-    /// The offset and the append time of the first record of the oldest open transaction.
-    pub(crate) oldest_open: Option<(Offset, Timestamp)>,
+    pub(crate) oldest_open: Option<OldestTransaction>,
+}
+
+/// The oldest open transaction of a partition, at which committed reads end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OldestTransaction {
+    /// Its producer.
+    pub producer: ProducerId,
+    /// The offset of its first record.
+    pub first_offset: Offset,
+    /// The append time of that record.
+    pub since: Timestamp,
+}
+
+impl OldestTransaction {
+    pub(crate) fn of(replica: &varve_replica::Partition) -> Option<Self> {
+        let open = replica.oldest_open_transaction()?;
+        Some(Self { producer: open.producer, first_offset: open.first_offset, since: open.since })
+    }
 }
 
 /// A node's report about its replica of a partition.
@@ -320,6 +338,7 @@ impl ReplicaReport {
         let size = ReplicaSize {
             log_start_offset: progress.log_start_offset,
             last_stable_offset: progress.last_stable_offset,
+            oldest_open: OldestTransaction::of(replica),
             high_watermark: progress.high_watermark,
             size_bytes,
             archive: ArchiveSummary::of(&status.archive),
@@ -339,6 +358,9 @@ pub struct ReplicaSize {
     pub log_start_offset: Offset,
     /// The first offset of an open transaction, or else the high watermark.
     pub last_stable_offset: Offset,
+    /// That transaction.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub oldest_open: Option<OldestTransaction>,
     /// The first offset that is not committed.
     pub high_watermark: Offset,
     /// Bytes on disk, of the archive and the tail.

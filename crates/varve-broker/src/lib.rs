@@ -50,7 +50,7 @@ pub use broker::{Broker, BrokerConfig};
 pub use cluster::ClusterError;
 pub use cluster_health::{ClusterHealth, NodeReport, StoreStatus, UnopenedReplica};
 pub use cpu_pool::{CpuPool, Effort};
-pub use forward::{ArchiveSummary, ReplicaSize};
+pub use forward::{ArchiveSummary, OldestTransaction, ReplicaSize};
 pub use health::{Check, Checks, NodeHealth};
 pub use memory_budget::{ClientBudget, MemoryBudget, MemoryPermit, ReceiveLimit, with_memory};
 pub use peer_service::PeerService;

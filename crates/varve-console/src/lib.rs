@@ -5,7 +5,8 @@
 //! page.
 //!
 //! [`Console::answer`] checks a request (`guard`) and calls one of `pages`, which are functions from data to markup.
-//! `activity` has the data of the charts. [`display`] formats and parses text, also for the command line.
+//! `activity` has the data of the charts. [`display`] formats and parses text, and [`transactions`] describes those for
+//! which consumers wait, both also for the command line.
 //!
 //! This crate must not depend on a server crate: it is a client like any other.
 
@@ -17,6 +18,7 @@ mod http;
 mod pages;
 mod peer;
 mod search;
+pub mod transactions;
 mod value;
 mod view;
 

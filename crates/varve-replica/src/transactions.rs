@@ -76,6 +76,12 @@ impl Partition {
         self.group().applied_transactions().0.open().copied().collect()
     }
 
+    /// The oldest of these, at which committed reads end.
+    #[must_use]
+    pub fn oldest_open_transaction(&self) -> Option<OpenTransaction> {
+        self.group().applied_transactions().0.oldest_open().copied()
+    }
+
     /// The producers that the end of the log knows, in the order of their ids.
     #[must_use]
     pub fn producers(&self) -> Vec<ProducerStatus> {

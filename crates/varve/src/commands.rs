@@ -45,7 +45,7 @@ pub(crate) fn run(cli: Cli) -> Result<(), Failure> {
         Command::Server(args) => server::run(&args, verbosity),
         Command::Produce(args) => block_on(produce::run(args, verbosity)),
         Command::Consume(args) => block_on(consume::run(args, verbosity)),
-        Command::Get(args) => block_on(get::run(args)),
+        Command::Get(args) => block_on(get::run(args, verbosity)),
         Command::Topic(command) => block_on(topic::run(command, verbosity)),
         Command::Group(command) => block_on(group::run(command, verbosity)),
         Command::Transaction(command) => block_on(transaction::run(command, verbosity)),

@@ -24,6 +24,31 @@ impl Rpc for v1::InitProducerRequest {
     const IS_IDEMPOTENT: bool = false;
     type Response = v1::InitProducerResponse;
 }
+impl Rpc for v1::InitTransactionalProducerRequest {
+    const PATH: &'static str = "/varve.v1.TransactionService/InitTransactionalProducer";
+    const IS_IDEMPOTENT: bool = true;
+    type Response = v1::InitTransactionalProducerResponse;
+}
+impl Rpc for v1::EndTransactionRequest {
+    const PATH: &'static str = "/varve.v1.TransactionService/EndTransaction";
+    const IS_IDEMPOTENT: bool = true;
+    type Response = v1::EndTransactionResponse;
+}
+impl Rpc for v1::ListTransactionsRequest {
+    const PATH: &'static str = "/varve.v1.TransactionService/ListTransactions";
+    const IS_IDEMPOTENT: bool = true;
+    type Response = v1::ListTransactionsResponse;
+}
+impl Rpc for v1::DescribeTransactionRequest {
+    const PATH: &'static str = "/varve.v1.TransactionService/DescribeTransaction";
+    const IS_IDEMPOTENT: bool = true;
+    type Response = v1::DescribeTransactionResponse;
+}
+impl Rpc for v1::AbortTransactionRequest {
+    const PATH: &'static str = "/varve.v1.TransactionService/AbortTransaction";
+    const IS_IDEMPOTENT: bool = false;
+    type Response = v1::AbortTransactionResponse;
+}
 impl Rpc for v1::GetServersRequest {
     const PATH: &'static str = "/varve.v1.ClusterService/GetServers";
     const IS_IDEMPOTENT: bool = true;
@@ -123,31 +148,6 @@ impl Rpc for v1::CheckAccessRequest {
     const PATH: &'static str = "/varve.v1.ClusterService/CheckAccess";
     const IS_IDEMPOTENT: bool = true;
     type Response = v1::CheckAccessResponse;
-}
-impl Rpc for v1::InitTransactionalProducerRequest {
-    const PATH: &'static str = "/varve.v1.TransactionService/InitTransactionalProducer";
-    const IS_IDEMPOTENT: bool = true;
-    type Response = v1::InitTransactionalProducerResponse;
-}
-impl Rpc for v1::EndTransactionRequest {
-    const PATH: &'static str = "/varve.v1.TransactionService/EndTransaction";
-    const IS_IDEMPOTENT: bool = true;
-    type Response = v1::EndTransactionResponse;
-}
-impl Rpc for v1::ListTransactionsRequest {
-    const PATH: &'static str = "/varve.v1.TransactionService/ListTransactions";
-    const IS_IDEMPOTENT: bool = true;
-    type Response = v1::ListTransactionsResponse;
-}
-impl Rpc for v1::DescribeTransactionRequest {
-    const PATH: &'static str = "/varve.v1.TransactionService/DescribeTransaction";
-    const IS_IDEMPOTENT: bool = true;
-    type Response = v1::DescribeTransactionResponse;
-}
-impl Rpc for v1::AbortTransactionRequest {
-    const PATH: &'static str = "/varve.v1.TransactionService/AbortTransaction";
-    const IS_IDEMPOTENT: bool = false;
-    type Response = v1::AbortTransactionResponse;
 }
 impl Rpc for v1::HeartbeatRequest {
     const PATH: &'static str = "/varve.v1.GroupService/Heartbeat";

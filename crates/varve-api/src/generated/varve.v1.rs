@@ -1437,6 +1437,926 @@ pub mod log_service_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+/// TransactionalProducer identifies an instance of a producer, and one of its
+/// transactions.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TransactionalProducer {
+    /// Transactional id.
+    #[prost(string, tag = "1")]
+    pub transactional_id: ::prost::alloc::string::String,
+    /// Producer id; not negative.
+    #[prost(int64, tag = "2")]
+    pub producer_id: i64,
+    /// Epoch, 0 to 32767. Each transaction has another one, and its sequence
+    /// numbers start at 0 in each partition.
+    #[prost(int32, tag = "3")]
+    pub producer_epoch: i32,
+}
+/// InitTransactionalProducerRequest starts an instance of a producer.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct InitTransactionalProducerRequest {
+    /// Name of the producer that stays the same across restarts, 1 to 512 bytes
+    /// without control characters. If clients are authenticated, it belongs to the
+    /// subject that used it first.
+    #[prost(string, tag = "1")]
+    pub transactional_id: ::prost::alloc::string::String,
+    /// Time after its first write at which the server aborts a transaction, at most
+    /// transaction-timeout-max (1 h by default); absent means 60 s.
+    #[prost(message, optional, tag = "2")]
+    pub timeout: ::core::option::Option<::prost_types::Duration>,
+    /// Absent for a new instance. An instance that continues after
+    /// TRANSACTIONAL_ID_UNKNOWN sends its id and epoch, so that it cannot fence a
+    /// newer one (FENCED).
+    #[prost(message, optional, tag = "3")]
+    pub current: ::core::option::Option<TransactionalProducer>,
+}
+/// InitTransactionalProducerResponse identifies the instance.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct InitTransactionalProducerResponse {
+    /// Id and epoch for the first transaction.
+    #[prost(message, optional, tag = "1")]
+    pub producer: ::core::option::Option<TransactionalProducer>,
+    /// How the last transaction of the transactional id has ended.
+    #[prost(enumeration = "TransactionOutcome", tag = "2")]
+    pub last_outcome: i32,
+}
+/// EndTransactionRequest ends a transaction.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EndTransactionRequest {
+    /// Id and epoch of the transaction.
+    #[prost(message, optional, tag = "1")]
+    pub producer: ::core::option::Option<TransactionalProducer>,
+    /// Commit or abort.
+    #[prost(enumeration = "TransactionOutcome", tag = "2")]
+    pub outcome: i32,
+}
+/// EndTransactionResponse confirms the outcome.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EndTransactionResponse {
+    /// Id and epoch for the next transaction.
+    #[prost(message, optional, tag = "1")]
+    pub producer: ::core::option::Option<TransactionalProducer>,
+}
+/// Transaction describes the current or last transaction of a transactional id.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Transaction {
+    /// Transactional id, with its current producer id and epoch.
+    #[prost(message, optional, tag = "1")]
+    pub producer: ::core::option::Option<TransactionalProducer>,
+    /// State.
+    #[prost(enumeration = "TransactionState", tag = "2")]
+    pub state: i32,
+    /// Time after start_time at which the server aborts it.
+    #[prost(message, optional, tag = "3")]
+    pub timeout: ::core::option::Option<::prost_types::Duration>,
+    /// Time of its first write; absent after it has ended.
+    #[prost(message, optional, tag = "4")]
+    pub start_time: ::core::option::Option<::prost_types::Timestamp>,
+    /// Its partitions, as far as the caller may describe their topics. While it
+    /// ends, only those in which it has not ended yet. Offsets of consumer groups
+    /// appear as partitions of the topic "__groups". Empty in lists.
+    #[prost(message, repeated, tag = "5")]
+    pub partitions: ::prost::alloc::vec::Vec<TransactionPartition>,
+}
+/// TransactionPartition is a partition that a transaction writes to.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TransactionPartition {
+    /// Topic.
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    /// Partition.
+    #[prost(uint32, tag = "2")]
+    pub partition: u32,
+}
+/// OpenTransaction is the oldest open transaction of a partition. Committed reads
+/// end before its first record. ListTransactions has the transactional id that
+/// belongs to its producer id, if the caller may describe that.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OpenTransaction {
+    /// Producer id.
+    #[prost(int64, tag = "1")]
+    pub producer_id: i64,
+    /// Offset of its first record in the partition.
+    #[prost(uint64, tag = "2")]
+    pub first_offset: u64,
+    /// Append time of that record.
+    #[prost(message, optional, tag = "3")]
+    pub start_time: ::core::option::Option<::prost_types::Timestamp>,
+}
+/// ListTransactionsRequest selects transactions.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListTransactionsRequest {
+    /// Also list the transactional ids whose last transaction has ended.
+    #[prost(bool, tag = "1")]
+    pub all: bool,
+}
+/// ListTransactionsResponse contains the transactions.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListTransactionsResponse {
+    /// Transactions, sorted by transactional id.
+    #[prost(message, repeated, tag = "1")]
+    pub transactions: ::prost::alloc::vec::Vec<Transaction>,
+}
+/// DescribeTransactionRequest selects a transactional id.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DescribeTransactionRequest {
+    /// Transactional id.
+    #[prost(string, tag = "1")]
+    pub transactional_id: ::prost::alloc::string::String,
+}
+/// DescribeTransactionResponse contains the transaction.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DescribeTransactionResponse {
+    /// The transaction.
+    #[prost(message, optional, tag = "1")]
+    pub transaction: ::core::option::Option<Transaction>,
+}
+/// AbortTransactionRequest selects a transactional id.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AbortTransactionRequest {
+    /// Transactional id.
+    #[prost(string, tag = "1")]
+    pub transactional_id: ::prost::alloc::string::String,
+}
+/// AbortTransactionResponse is empty.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AbortTransactionResponse {}
+/// TransactionOutcome is how a transaction ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum TransactionOutcome {
+    /// In a response: there was no transaction. Invalid in a request.
+    Unspecified = 0,
+    /// Its records and offsets become visible.
+    Commit = 1,
+    /// Its records and offsets are discarded.
+    Abort = 2,
+}
+impl TransactionOutcome {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "TRANSACTION_OUTCOME_UNSPECIFIED",
+            Self::Commit => "TRANSACTION_OUTCOME_COMMIT",
+            Self::Abort => "TRANSACTION_OUTCOME_ABORT",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "TRANSACTION_OUTCOME_UNSPECIFIED" => Some(Self::Unspecified),
+            "TRANSACTION_OUTCOME_COMMIT" => Some(Self::Commit),
+            "TRANSACTION_OUTCOME_ABORT" => Some(Self::Abort),
+            _ => None,
+        }
+    }
+}
+/// TransactionState is the state of the current or last transaction of a
+/// transactional id.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum TransactionState {
+    /// Never sent.
+    Unspecified = 0,
+    /// The instance of the producer has had no transaction yet.
+    Empty = 1,
+    /// It has begun, and its outcome is not decided.
+    Open = 2,
+    /// It is committed, but has not ended in all its partitions yet.
+    Committing = 3,
+    /// It is aborted, but has not ended in all its partitions yet.
+    Aborting = 4,
+    /// It was committed.
+    Committed = 5,
+    /// It was aborted.
+    Aborted = 6,
+}
+impl TransactionState {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "TRANSACTION_STATE_UNSPECIFIED",
+            Self::Empty => "TRANSACTION_STATE_EMPTY",
+            Self::Open => "TRANSACTION_STATE_OPEN",
+            Self::Committing => "TRANSACTION_STATE_COMMITTING",
+            Self::Aborting => "TRANSACTION_STATE_ABORTING",
+            Self::Committed => "TRANSACTION_STATE_COMMITTED",
+            Self::Aborted => "TRANSACTION_STATE_ABORTED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "TRANSACTION_STATE_UNSPECIFIED" => Some(Self::Unspecified),
+            "TRANSACTION_STATE_EMPTY" => Some(Self::Empty),
+            "TRANSACTION_STATE_OPEN" => Some(Self::Open),
+            "TRANSACTION_STATE_COMMITTING" => Some(Self::Committing),
+            "TRANSACTION_STATE_ABORTING" => Some(Self::Aborting),
+            "TRANSACTION_STATE_COMMITTED" => Some(Self::Committed),
+            "TRANSACTION_STATE_ABORTED" => Some(Self::Aborted),
+            _ => None,
+        }
+    }
+}
+/// Generated client implementations.
+pub mod transaction_service_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// TransactionService makes records in several partitions, and offsets of
+    /// consumer groups, visible together or not at all.
+    ///
+    /// A producer calls InitTransactionalProducer once. Its first Produce or
+    /// CommitOffsets with the transactional id begins a transaction, and
+    /// EndTransaction ends it. docs/transactions.md describes the protocol.
+    ///
+    /// Any server accepts any call, and forwards it to the coordinator of the
+    /// transactional id. Any call may fail with PERMISSION_DENIED and
+    /// INVALID_REQUEST, with NOT_LEADER and NO_LEADER while the coordinator changes,
+    /// and a change with COMMIT_UNKNOWN and TRANSACTION_BUSY.
+    #[derive(Debug, Clone)]
+    pub struct TransactionServiceClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl<T> TransactionServiceClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> TransactionServiceClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            TransactionServiceClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// InitTransactionalProducer starts an instance of a producer. It fences the
+        /// former instance, and aborts its open transaction. Errors:
+        /// TRANSACTION_TIMEOUT_INVALID, QUOTA, FENCED.
+        pub async fn init_transactional_producer(
+            &mut self,
+            request: impl tonic::IntoRequest<super::InitTransactionalProducerRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::InitTransactionalProducerResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/varve.v1.TransactionService/InitTransactionalProducer",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new(
+                        "varve.v1.TransactionService",
+                        "InitTransactionalProducer",
+                    ),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// EndTransaction commits or aborts the open transaction. Commit only after
+        /// all its writes were acknowledged. If the outcome is unknown, repeat the
+        /// request unchanged. The outcome is final when the call returns, and readers
+        /// see it unless a partition is unavailable. Errors: FENCED (a newer instance
+        /// was started, or the server has aborted the transaction: an abort succeeds
+        /// only in the second case), TRANSACTION_STATE (there is nothing to commit),
+        /// TRANSACTIONAL_ID_UNKNOWN.
+        pub async fn end_transaction(
+            &mut self,
+            request: impl tonic::IntoRequest<super::EndTransactionRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::EndTransactionResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/varve.v1.TransactionService/EndTransaction",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("varve.v1.TransactionService", "EndTransaction"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// ListTransactions returns the transactions that have not ended, as far as the
+        /// caller may describe them, sorted by transactional id.
+        pub async fn list_transactions(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListTransactionsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListTransactionsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/varve.v1.TransactionService/ListTransactions",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("varve.v1.TransactionService", "ListTransactions"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// DescribeTransaction returns the current or last transaction of a
+        /// transactional id. Errors: TRANSACTION_NOT_FOUND.
+        pub async fn describe_transaction(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DescribeTransactionRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeTransactionResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/varve.v1.TransactionService/DescribeTransaction",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("varve.v1.TransactionService", "DescribeTransaction"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// AbortTransaction aborts the open transaction of a transactional id, as its
+        /// timeout would. A retry may abort the next one. Errors:
+        /// TRANSACTION_NOT_FOUND, TRANSACTION_STATE (none is open).
+        pub async fn abort_transaction(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AbortTransactionRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::AbortTransactionResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/varve.v1.TransactionService/AbortTransaction",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("varve.v1.TransactionService", "AbortTransaction"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod transaction_service_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with TransactionServiceServer.
+    #[async_trait]
+    pub trait TransactionService: std::marker::Send + std::marker::Sync + 'static {
+        /// InitTransactionalProducer starts an instance of a producer. It fences the
+        /// former instance, and aborts its open transaction. Errors:
+        /// TRANSACTION_TIMEOUT_INVALID, QUOTA, FENCED.
+        async fn init_transactional_producer(
+            &self,
+            request: tonic::Request<super::InitTransactionalProducerRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::InitTransactionalProducerResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// EndTransaction commits or aborts the open transaction. Commit only after
+        /// all its writes were acknowledged. If the outcome is unknown, repeat the
+        /// request unchanged. The outcome is final when the call returns, and readers
+        /// see it unless a partition is unavailable. Errors: FENCED (a newer instance
+        /// was started, or the server has aborted the transaction: an abort succeeds
+        /// only in the second case), TRANSACTION_STATE (there is nothing to commit),
+        /// TRANSACTIONAL_ID_UNKNOWN.
+        async fn end_transaction(
+            &self,
+            request: tonic::Request<super::EndTransactionRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::EndTransactionResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// ListTransactions returns the transactions that have not ended, as far as the
+        /// caller may describe them, sorted by transactional id.
+        async fn list_transactions(
+            &self,
+            request: tonic::Request<super::ListTransactionsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListTransactionsResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// DescribeTransaction returns the current or last transaction of a
+        /// transactional id. Errors: TRANSACTION_NOT_FOUND.
+        async fn describe_transaction(
+            &self,
+            request: tonic::Request<super::DescribeTransactionRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeTransactionResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// AbortTransaction aborts the open transaction of a transactional id, as its
+        /// timeout would. A retry may abort the next one. Errors:
+        /// TRANSACTION_NOT_FOUND, TRANSACTION_STATE (none is open).
+        async fn abort_transaction(
+            &self,
+            request: tonic::Request<super::AbortTransactionRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::AbortTransactionResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+    }
+    /// TransactionService makes records in several partitions, and offsets of
+    /// consumer groups, visible together or not at all.
+    ///
+    /// A producer calls InitTransactionalProducer once. Its first Produce or
+    /// CommitOffsets with the transactional id begins a transaction, and
+    /// EndTransaction ends it. docs/transactions.md describes the protocol.
+    ///
+    /// Any server accepts any call, and forwards it to the coordinator of the
+    /// transactional id. Any call may fail with PERMISSION_DENIED and
+    /// INVALID_REQUEST, with NOT_LEADER and NO_LEADER while the coordinator changes,
+    /// and a change with COMMIT_UNKNOWN and TRANSACTION_BUSY.
+    #[derive(Debug)]
+    pub struct TransactionServiceServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> TransactionServiceServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for TransactionServiceServer<T>
+    where
+        T: TransactionService,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/varve.v1.TransactionService/InitTransactionalProducer" => {
+                    #[allow(non_camel_case_types)]
+                    struct InitTransactionalProducerSvc<T: TransactionService>(
+                        pub Arc<T>,
+                    );
+                    impl<
+                        T: TransactionService,
+                    > tonic::server::UnaryService<
+                        super::InitTransactionalProducerRequest,
+                    > for InitTransactionalProducerSvc<T> {
+                        type Response = super::InitTransactionalProducerResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<
+                                super::InitTransactionalProducerRequest,
+                            >,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as TransactionService>::init_transactional_producer(
+                                        &inner,
+                                        request,
+                                    )
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = InitTransactionalProducerSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/varve.v1.TransactionService/EndTransaction" => {
+                    #[allow(non_camel_case_types)]
+                    struct EndTransactionSvc<T: TransactionService>(pub Arc<T>);
+                    impl<
+                        T: TransactionService,
+                    > tonic::server::UnaryService<super::EndTransactionRequest>
+                    for EndTransactionSvc<T> {
+                        type Response = super::EndTransactionResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::EndTransactionRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as TransactionService>::end_transaction(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = EndTransactionSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/varve.v1.TransactionService/ListTransactions" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListTransactionsSvc<T: TransactionService>(pub Arc<T>);
+                    impl<
+                        T: TransactionService,
+                    > tonic::server::UnaryService<super::ListTransactionsRequest>
+                    for ListTransactionsSvc<T> {
+                        type Response = super::ListTransactionsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListTransactionsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as TransactionService>::list_transactions(
+                                        &inner,
+                                        request,
+                                    )
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListTransactionsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/varve.v1.TransactionService/DescribeTransaction" => {
+                    #[allow(non_camel_case_types)]
+                    struct DescribeTransactionSvc<T: TransactionService>(pub Arc<T>);
+                    impl<
+                        T: TransactionService,
+                    > tonic::server::UnaryService<super::DescribeTransactionRequest>
+                    for DescribeTransactionSvc<T> {
+                        type Response = super::DescribeTransactionResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DescribeTransactionRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as TransactionService>::describe_transaction(
+                                        &inner,
+                                        request,
+                                    )
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DescribeTransactionSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/varve.v1.TransactionService/AbortTransaction" => {
+                    #[allow(non_camel_case_types)]
+                    struct AbortTransactionSvc<T: TransactionService>(pub Arc<T>);
+                    impl<
+                        T: TransactionService,
+                    > tonic::server::UnaryService<super::AbortTransactionRequest>
+                    for AbortTransactionSvc<T> {
+                        type Response = super::AbortTransactionResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::AbortTransactionRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as TransactionService>::abort_transaction(
+                                        &inner,
+                                        request,
+                                    )
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = AbortTransactionSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for TransactionServiceServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "varve.v1.TransactionService";
+    impl<T> tonic::server::NamedService for TransactionServiceServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
 /// GetServersRequest requests the members of the cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetServersRequest {}
@@ -2021,6 +2941,9 @@ pub struct Partition {
     /// transaction, or else the high watermark. Committed reads end there.
     #[prost(uint64, optional, tag = "12")]
     pub last_stable_offset: ::core::option::Option<u64>,
+    /// That transaction; absent if none is open.
+    #[prost(message, optional, tag = "13")]
+    pub open_transaction: ::core::option::Option<OpenTransaction>,
 }
 /// PartitionArchive describes the immutable files with the older records of a
 /// partition, and the state of its compaction.
@@ -4322,911 +5245,6 @@ pub mod cluster_service_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
-/// TransactionalProducer identifies an instance of a producer, and one of its
-/// transactions.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct TransactionalProducer {
-    /// Transactional id.
-    #[prost(string, tag = "1")]
-    pub transactional_id: ::prost::alloc::string::String,
-    /// Producer id; not negative.
-    #[prost(int64, tag = "2")]
-    pub producer_id: i64,
-    /// Epoch, 0 to 32767. Each transaction has another one, and its sequence
-    /// numbers start at 0 in each partition.
-    #[prost(int32, tag = "3")]
-    pub producer_epoch: i32,
-}
-/// InitTransactionalProducerRequest starts an instance of a producer.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct InitTransactionalProducerRequest {
-    /// Name of the producer that stays the same across restarts, 1 to 512 bytes
-    /// without control characters. If clients are authenticated, it belongs to the
-    /// subject that used it first.
-    #[prost(string, tag = "1")]
-    pub transactional_id: ::prost::alloc::string::String,
-    /// Time after its first write at which the server aborts a transaction, at most
-    /// transaction-timeout-max (1 h by default); absent means 60 s.
-    #[prost(message, optional, tag = "2")]
-    pub timeout: ::core::option::Option<::prost_types::Duration>,
-    /// Absent for a new instance. An instance that continues after
-    /// TRANSACTIONAL_ID_UNKNOWN sends its id and epoch, so that it cannot fence a
-    /// newer one (FENCED).
-    #[prost(message, optional, tag = "3")]
-    pub current: ::core::option::Option<TransactionalProducer>,
-}
-/// InitTransactionalProducerResponse identifies the instance.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct InitTransactionalProducerResponse {
-    /// Id and epoch for the first transaction.
-    #[prost(message, optional, tag = "1")]
-    pub producer: ::core::option::Option<TransactionalProducer>,
-    /// How the last transaction of the transactional id has ended.
-    #[prost(enumeration = "TransactionOutcome", tag = "2")]
-    pub last_outcome: i32,
-}
-/// EndTransactionRequest ends a transaction.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct EndTransactionRequest {
-    /// Id and epoch of the transaction.
-    #[prost(message, optional, tag = "1")]
-    pub producer: ::core::option::Option<TransactionalProducer>,
-    /// Commit or abort.
-    #[prost(enumeration = "TransactionOutcome", tag = "2")]
-    pub outcome: i32,
-}
-/// EndTransactionResponse confirms the outcome.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct EndTransactionResponse {
-    /// Id and epoch for the next transaction.
-    #[prost(message, optional, tag = "1")]
-    pub producer: ::core::option::Option<TransactionalProducer>,
-}
-/// Transaction describes the current or last transaction of a transactional id.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct Transaction {
-    /// Transactional id, with its current producer id and epoch.
-    #[prost(message, optional, tag = "1")]
-    pub producer: ::core::option::Option<TransactionalProducer>,
-    /// State.
-    #[prost(enumeration = "TransactionState", tag = "2")]
-    pub state: i32,
-    /// Time after start_time at which the server aborts it.
-    #[prost(message, optional, tag = "3")]
-    pub timeout: ::core::option::Option<::prost_types::Duration>,
-    /// Time of its first write; absent after it has ended.
-    #[prost(message, optional, tag = "4")]
-    pub start_time: ::core::option::Option<::prost_types::Timestamp>,
-    /// Its partitions, as far as the caller may describe their topics. While it
-    /// ends, only those in which it has not ended yet. Offsets of consumer groups
-    /// appear as partitions of the topic "__groups". Empty in lists.
-    #[prost(message, repeated, tag = "5")]
-    pub partitions: ::prost::alloc::vec::Vec<TransactionPartition>,
-}
-/// TransactionPartition is a partition that a transaction writes to.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct TransactionPartition {
-    /// Topic.
-    #[prost(string, tag = "1")]
-    pub topic: ::prost::alloc::string::String,
-    /// Partition.
-    #[prost(uint32, tag = "2")]
-    pub partition: u32,
-}
-/// ListTransactionsRequest selects transactions.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ListTransactionsRequest {
-    /// Also list the transactional ids whose last transaction has ended.
-    #[prost(bool, tag = "1")]
-    pub all: bool,
-}
-/// ListTransactionsResponse contains the transactions.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct ListTransactionsResponse {
-    /// Transactions, sorted by transactional id.
-    #[prost(message, repeated, tag = "1")]
-    pub transactions: ::prost::alloc::vec::Vec<Transaction>,
-}
-/// DescribeTransactionRequest selects a transactional id.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct DescribeTransactionRequest {
-    /// Transactional id.
-    #[prost(string, tag = "1")]
-    pub transactional_id: ::prost::alloc::string::String,
-}
-/// DescribeTransactionResponse contains the transaction.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct DescribeTransactionResponse {
-    /// The transaction.
-    #[prost(message, optional, tag = "1")]
-    pub transaction: ::core::option::Option<Transaction>,
-}
-/// AbortTransactionRequest selects a transactional id.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct AbortTransactionRequest {
-    /// Transactional id.
-    #[prost(string, tag = "1")]
-    pub transactional_id: ::prost::alloc::string::String,
-}
-/// AbortTransactionResponse is empty.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct AbortTransactionResponse {}
-/// TransactionOutcome is how a transaction ends.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
-#[repr(i32)]
-pub enum TransactionOutcome {
-    /// In a response: there was no transaction. Invalid in a request.
-    Unspecified = 0,
-    /// Its records and offsets become visible.
-    Commit = 1,
-    /// Its records and offsets are discarded.
-    Abort = 2,
-}
-impl TransactionOutcome {
-    /// String value of the enum field names used in the ProtoBuf definition.
-    ///
-    /// The values are not transformed in any way and thus are considered stable
-    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
-    pub fn as_str_name(&self) -> &'static str {
-        match self {
-            Self::Unspecified => "TRANSACTION_OUTCOME_UNSPECIFIED",
-            Self::Commit => "TRANSACTION_OUTCOME_COMMIT",
-            Self::Abort => "TRANSACTION_OUTCOME_ABORT",
-        }
-    }
-    /// Creates an enum from field names used in the ProtoBuf definition.
-    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
-        match value {
-            "TRANSACTION_OUTCOME_UNSPECIFIED" => Some(Self::Unspecified),
-            "TRANSACTION_OUTCOME_COMMIT" => Some(Self::Commit),
-            "TRANSACTION_OUTCOME_ABORT" => Some(Self::Abort),
-            _ => None,
-        }
-    }
-}
-/// TransactionState is the state of the current or last transaction of a
-/// transactional id.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
-#[repr(i32)]
-pub enum TransactionState {
-    /// Never sent.
-    Unspecified = 0,
-    /// The instance of the producer has had no transaction yet.
-    Empty = 1,
-    /// It has begun, and its outcome is not decided.
-    Open = 2,
-    /// It is committed, but has not ended in all its partitions yet.
-    Committing = 3,
-    /// It is aborted, but has not ended in all its partitions yet.
-    Aborting = 4,
-    /// It was committed.
-    Committed = 5,
-    /// It was aborted.
-    Aborted = 6,
-}
-impl TransactionState {
-    /// String value of the enum field names used in the ProtoBuf definition.
-    ///
-    /// The values are not transformed in any way and thus are considered stable
-    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
-    pub fn as_str_name(&self) -> &'static str {
-        match self {
-            Self::Unspecified => "TRANSACTION_STATE_UNSPECIFIED",
-            Self::Empty => "TRANSACTION_STATE_EMPTY",
-            Self::Open => "TRANSACTION_STATE_OPEN",
-            Self::Committing => "TRANSACTION_STATE_COMMITTING",
-            Self::Aborting => "TRANSACTION_STATE_ABORTING",
-            Self::Committed => "TRANSACTION_STATE_COMMITTED",
-            Self::Aborted => "TRANSACTION_STATE_ABORTED",
-        }
-    }
-    /// Creates an enum from field names used in the ProtoBuf definition.
-    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
-        match value {
-            "TRANSACTION_STATE_UNSPECIFIED" => Some(Self::Unspecified),
-            "TRANSACTION_STATE_EMPTY" => Some(Self::Empty),
-            "TRANSACTION_STATE_OPEN" => Some(Self::Open),
-            "TRANSACTION_STATE_COMMITTING" => Some(Self::Committing),
-            "TRANSACTION_STATE_ABORTING" => Some(Self::Aborting),
-            "TRANSACTION_STATE_COMMITTED" => Some(Self::Committed),
-            "TRANSACTION_STATE_ABORTED" => Some(Self::Aborted),
-            _ => None,
-        }
-    }
-}
-/// Generated client implementations.
-pub mod transaction_service_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
-    /// TransactionService makes records in several partitions, and offsets of
-    /// consumer groups, visible together or not at all.
-    ///
-    /// A producer calls InitTransactionalProducer once. Its first Produce or
-    /// CommitOffsets with the transactional id begins a transaction, and
-    /// EndTransaction ends it. docs/transactions.md describes the protocol.
-    ///
-    /// Any server accepts any call, and forwards it to the coordinator of the
-    /// transactional id. Any call may fail with PERMISSION_DENIED and
-    /// INVALID_REQUEST, with NOT_LEADER and NO_LEADER while the coordinator changes,
-    /// and a change with COMMIT_UNKNOWN and TRANSACTION_BUSY.
-    #[derive(Debug, Clone)]
-    pub struct TransactionServiceClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl<T> TransactionServiceClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
-        }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> TransactionServiceClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            TransactionServiceClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
-        }
-        /// Enable decompressing responses.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
-        }
-        /// InitTransactionalProducer starts an instance of a producer. It fences the
-        /// former instance, and aborts its open transaction. Errors:
-        /// TRANSACTION_TIMEOUT_INVALID, QUOTA, FENCED.
-        pub async fn init_transactional_producer(
-            &mut self,
-            request: impl tonic::IntoRequest<super::InitTransactionalProducerRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::InitTransactionalProducerResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/varve.v1.TransactionService/InitTransactionalProducer",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new(
-                        "varve.v1.TransactionService",
-                        "InitTransactionalProducer",
-                    ),
-                );
-            self.inner.unary(req, path, codec).await
-        }
-        /// EndTransaction commits or aborts the open transaction. Commit only after
-        /// all its writes were acknowledged. If the outcome is unknown, repeat the
-        /// request unchanged. The outcome is final when the call returns, and readers
-        /// see it unless a partition is unavailable. Errors: FENCED (a newer instance
-        /// was started, or the server has aborted the transaction: an abort succeeds
-        /// only in the second case), TRANSACTION_STATE (there is nothing to commit),
-        /// TRANSACTIONAL_ID_UNKNOWN.
-        pub async fn end_transaction(
-            &mut self,
-            request: impl tonic::IntoRequest<super::EndTransactionRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::EndTransactionResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/varve.v1.TransactionService/EndTransaction",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("varve.v1.TransactionService", "EndTransaction"),
-                );
-            self.inner.unary(req, path, codec).await
-        }
-        /// ListTransactions returns the transactions that have not ended, as far as the
-        /// caller may describe them, sorted by transactional id.
-        pub async fn list_transactions(
-            &mut self,
-            request: impl tonic::IntoRequest<super::ListTransactionsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListTransactionsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/varve.v1.TransactionService/ListTransactions",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("varve.v1.TransactionService", "ListTransactions"),
-                );
-            self.inner.unary(req, path, codec).await
-        }
-        /// DescribeTransaction returns the current or last transaction of a
-        /// transactional id. Errors: TRANSACTION_NOT_FOUND.
-        pub async fn describe_transaction(
-            &mut self,
-            request: impl tonic::IntoRequest<super::DescribeTransactionRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DescribeTransactionResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/varve.v1.TransactionService/DescribeTransaction",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("varve.v1.TransactionService", "DescribeTransaction"),
-                );
-            self.inner.unary(req, path, codec).await
-        }
-        /// AbortTransaction aborts the open transaction of a transactional id, as its
-        /// timeout would. A retry may abort the next one. Errors:
-        /// TRANSACTION_NOT_FOUND, TRANSACTION_STATE (none is open).
-        pub async fn abort_transaction(
-            &mut self,
-            request: impl tonic::IntoRequest<super::AbortTransactionRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::AbortTransactionResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/varve.v1.TransactionService/AbortTransaction",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("varve.v1.TransactionService", "AbortTransaction"),
-                );
-            self.inner.unary(req, path, codec).await
-        }
-    }
-}
-/// Generated server implementations.
-pub mod transaction_service_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with TransactionServiceServer.
-    #[async_trait]
-    pub trait TransactionService: std::marker::Send + std::marker::Sync + 'static {
-        /// InitTransactionalProducer starts an instance of a producer. It fences the
-        /// former instance, and aborts its open transaction. Errors:
-        /// TRANSACTION_TIMEOUT_INVALID, QUOTA, FENCED.
-        async fn init_transactional_producer(
-            &self,
-            request: tonic::Request<super::InitTransactionalProducerRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::InitTransactionalProducerResponse>,
-            tonic::Status,
-        > {
-            Err(tonic::Status::unimplemented("Not yet implemented"))
-        }
-        /// EndTransaction commits or aborts the open transaction. Commit only after
-        /// all its writes were acknowledged. If the outcome is unknown, repeat the
-        /// request unchanged. The outcome is final when the call returns, and readers
-        /// see it unless a partition is unavailable. Errors: FENCED (a newer instance
-        /// was started, or the server has aborted the transaction: an abort succeeds
-        /// only in the second case), TRANSACTION_STATE (there is nothing to commit),
-        /// TRANSACTIONAL_ID_UNKNOWN.
-        async fn end_transaction(
-            &self,
-            request: tonic::Request<super::EndTransactionRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::EndTransactionResponse>,
-            tonic::Status,
-        > {
-            Err(tonic::Status::unimplemented("Not yet implemented"))
-        }
-        /// ListTransactions returns the transactions that have not ended, as far as the
-        /// caller may describe them, sorted by transactional id.
-        async fn list_transactions(
-            &self,
-            request: tonic::Request<super::ListTransactionsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListTransactionsResponse>,
-            tonic::Status,
-        > {
-            Err(tonic::Status::unimplemented("Not yet implemented"))
-        }
-        /// DescribeTransaction returns the current or last transaction of a
-        /// transactional id. Errors: TRANSACTION_NOT_FOUND.
-        async fn describe_transaction(
-            &self,
-            request: tonic::Request<super::DescribeTransactionRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DescribeTransactionResponse>,
-            tonic::Status,
-        > {
-            Err(tonic::Status::unimplemented("Not yet implemented"))
-        }
-        /// AbortTransaction aborts the open transaction of a transactional id, as its
-        /// timeout would. A retry may abort the next one. Errors:
-        /// TRANSACTION_NOT_FOUND, TRANSACTION_STATE (none is open).
-        async fn abort_transaction(
-            &self,
-            request: tonic::Request<super::AbortTransactionRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::AbortTransactionResponse>,
-            tonic::Status,
-        > {
-            Err(tonic::Status::unimplemented("Not yet implemented"))
-        }
-    }
-    /// TransactionService makes records in several partitions, and offsets of
-    /// consumer groups, visible together or not at all.
-    ///
-    /// A producer calls InitTransactionalProducer once. Its first Produce or
-    /// CommitOffsets with the transactional id begins a transaction, and
-    /// EndTransaction ends it. docs/transactions.md describes the protocol.
-    ///
-    /// Any server accepts any call, and forwards it to the coordinator of the
-    /// transactional id. Any call may fail with PERMISSION_DENIED and
-    /// INVALID_REQUEST, with NOT_LEADER and NO_LEADER while the coordinator changes,
-    /// and a change with COMMIT_UNKNOWN and TRANSACTION_BUSY.
-    #[derive(Debug)]
-    pub struct TransactionServiceServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
-    }
-    impl<T> TransactionServiceServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
-            Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
-            }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
-            self
-        }
-        /// Compress responses with the given encoding, if the client supports it.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for TransactionServiceServer<T>
-    where
-        T: TransactionService,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/varve.v1.TransactionService/InitTransactionalProducer" => {
-                    #[allow(non_camel_case_types)]
-                    struct InitTransactionalProducerSvc<T: TransactionService>(
-                        pub Arc<T>,
-                    );
-                    impl<
-                        T: TransactionService,
-                    > tonic::server::UnaryService<
-                        super::InitTransactionalProducerRequest,
-                    > for InitTransactionalProducerSvc<T> {
-                        type Response = super::InitTransactionalProducerResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<
-                                super::InitTransactionalProducerRequest,
-                            >,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as TransactionService>::init_transactional_producer(
-                                        &inner,
-                                        request,
-                                    )
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = InitTransactionalProducerSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/varve.v1.TransactionService/EndTransaction" => {
-                    #[allow(non_camel_case_types)]
-                    struct EndTransactionSvc<T: TransactionService>(pub Arc<T>);
-                    impl<
-                        T: TransactionService,
-                    > tonic::server::UnaryService<super::EndTransactionRequest>
-                    for EndTransactionSvc<T> {
-                        type Response = super::EndTransactionResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::EndTransactionRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as TransactionService>::end_transaction(&inner, request)
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = EndTransactionSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/varve.v1.TransactionService/ListTransactions" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListTransactionsSvc<T: TransactionService>(pub Arc<T>);
-                    impl<
-                        T: TransactionService,
-                    > tonic::server::UnaryService<super::ListTransactionsRequest>
-                    for ListTransactionsSvc<T> {
-                        type Response = super::ListTransactionsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListTransactionsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as TransactionService>::list_transactions(
-                                        &inner,
-                                        request,
-                                    )
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListTransactionsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/varve.v1.TransactionService/DescribeTransaction" => {
-                    #[allow(non_camel_case_types)]
-                    struct DescribeTransactionSvc<T: TransactionService>(pub Arc<T>);
-                    impl<
-                        T: TransactionService,
-                    > tonic::server::UnaryService<super::DescribeTransactionRequest>
-                    for DescribeTransactionSvc<T> {
-                        type Response = super::DescribeTransactionResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::DescribeTransactionRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as TransactionService>::describe_transaction(
-                                        &inner,
-                                        request,
-                                    )
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DescribeTransactionSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/varve.v1.TransactionService/AbortTransaction" => {
-                    #[allow(non_camel_case_types)]
-                    struct AbortTransactionSvc<T: TransactionService>(pub Arc<T>);
-                    impl<
-                        T: TransactionService,
-                    > tonic::server::UnaryService<super::AbortTransactionRequest>
-                    for AbortTransactionSvc<T> {
-                        type Response = super::AbortTransactionResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::AbortTransactionRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as TransactionService>::abort_transaction(
-                                        &inner,
-                                        request,
-                                    )
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = AbortTransactionSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
-            }
-        }
-    }
-    impl<T> Clone for TransactionServiceServer<T> {
-        fn clone(&self) -> Self {
-            let inner = self.inner.clone();
-            Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
-            }
-        }
-    }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "varve.v1.TransactionService";
-    impl<T> tonic::server::NamedService for TransactionServiceServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
-    }
-}
 /// TopicPartitions selects partitions of a topic.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TopicPartitions {
@@ -5510,6 +5528,10 @@ pub struct GroupPosition {
     /// Time since the first of these records was appended.
     #[prost(message, optional, tag = "9")]
     pub lag_time: ::core::option::Option<::prost_types::Duration>,
+    /// The transaction for which consumers of committed records wait; absent if
+    /// none is open.
+    #[prost(message, optional, tag = "10")]
+    pub open_transaction: ::core::option::Option<OpenTransaction>,
 }
 /// DeleteOffsetsRequest selects partitions of a group.
 #[derive(Clone, PartialEq, ::prost::Message)]

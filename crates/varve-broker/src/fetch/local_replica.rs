@@ -10,7 +10,7 @@ use varve_types::{ApiError, Offset, Timestamp};
 use crate::access::RequestContext;
 use crate::cpu_pool::{CpuPool, Effort};
 use crate::error::timed_out;
-use crate::forward::{LogEnd, LogRange, OutOfRange, ReadStart, Tail};
+use crate::forward::{LogEnd, LogRange, OldestTransaction, OutOfRange, ReadStart, Tail};
 use crate::limits::FRESHNESS_TIMEOUT;
 use crate::local_topics::TopicPartition;
 
@@ -23,7 +23,7 @@ pub(crate) async fn log_end(peers: &Peers, replica: &Partition) -> Option<LogEnd
     let time = peers.append_time();
     let passed = timeout(BARRIER_TIMEOUT, replica.barrier(Consistency::Linearizable)).await;
     let is_leader = matches!(passed, Ok(Ok(_))) && replica.progress().leader == Some(peers.node());
-    let oldest_open = replica.open_transactions().iter().map(|open| (open.first_offset, open.since)).min();
+    let oldest_open = OldestTransaction::of(replica);
     is_leader.then(|| LogEnd { next_offset: replica.status().next_offset, time, oldest_open })
 }
 

@@ -11,7 +11,7 @@ use varve_types::{NodeId, Offset, PartitionId, Timestamp};
 
 use crate::broker::Broker;
 use crate::fetch::append_time;
-use crate::forward::BrokerRequest;
+use crate::forward::{BrokerRequest, OldestTransaction};
 use crate::limits::REPORTS_AT_ONCE;
 use crate::local_topics::{Replica, TopicPartition};
 use crate::route::Route;
@@ -35,6 +35,8 @@ pub struct PartitionLag {
     pub records: Option<u64>,
     /// How long the first of them has waited, in milliseconds; `None` without a committed offset.
     pub time_ms: Option<u64>,
+    /// The transaction for which consumers of committed records wait.
+    pub oldest_open: Option<OldestTransaction>,
 }
 
 /// A committed offset compared with the log of its partition, as the leader knows it.
@@ -46,6 +48,8 @@ pub(crate) struct Position {
     pub(super) records_end: Offset,
     /// When the first record from the offset on was appended; `None` if there is none, or no committed offset.
     pub(super) next_appended: Option<Timestamp>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) oldest_open: Option<OldestTransaction>,
 }
 
 impl Position {
@@ -60,7 +64,8 @@ pub(crate) async fn position(replica: &Partition, committed: Option<Offset>) -> 
     // In this order, so that it does not exceed the high watermark.
     let records_end = replica.records_end();
     let Progress { log_start_offset, high_watermark, .. } = replica.progress();
-    let ends = Position { log_start_offset, high_watermark, records_end, next_appended: None };
+    let oldest_open = OldestTransaction::of(replica);
+    let ends = Position { log_start_offset, high_watermark, records_end, next_appended: None, oldest_open };
     match committed.and_then(|committed| ends.next_record(committed)) {
         Some(next) => Position { next_appended: append_time(replica, next).await, ..ends },
         None => ends,
@@ -69,7 +74,8 @@ pub(crate) async fn position(replica: &Partition, committed: Option<Offset>) -> 
 
 impl PartitionLag {
     pub(super) fn new(position: &Position, committed: Option<Offset>, now: Timestamp) -> Self {
-        let Position { log_start_offset, high_watermark, records_end, next_appended } = *position;
+        let Position { log_start_offset, high_watermark, records_end, next_appended, oldest_open } =
+            *position;
         let next = committed.map(|committed| committed.max(log_start_offset));
         let waited =
             |since: Timestamp| u64::try_from(now.get().saturating_sub(since.get())).unwrap_or_default();
@@ -78,6 +84,7 @@ impl PartitionLag {
             high_watermark,
             records: next.map(|next| records_end.distance_from(next).unwrap_or_default()),
             time_ms: next.map(|_| next_appended.map_or(0, waited)),
+            oldest_open,
         }
     }
 }
@@ -171,6 +178,7 @@ mod tests {
             high_watermark: Offset::new(21),
             records_end: Offset::new(20),
             next_appended: next_appended.map(Timestamp::new),
+            oldest_open: None,
         };
         let lag = PartitionLag::new(&position, committed.map(Offset::new), Timestamp::new(1_000));
         (lag.records, lag.time_ms)

@@ -11,13 +11,14 @@ use varve_client::admin::{OffsetChange, ResetError};
 use varve_types::Offset;
 
 use super::{
-    CALLS_AT_ONCE, DESCRIBE_TIMEOUT, POSITIONS, ROWS_MAX, parse_position, position_argument, rounded, time,
-    topic_name, zone_field,
+    CALLS_AT_ONCE, DESCRIBE_TIMEOUT, POSITIONS, ROWS_MAX, open_transactions, parse_position,
+    position_argument, rounded, time, topic_name, zone_field,
 };
 use crate::activity::Activity;
 use crate::chart::chart;
 use crate::http::{Answer, Console, Fields};
 use crate::search::{Cursor, format_cursor, parse_cursor};
+use crate::transactions::HeldPartition;
 use crate::view::Column::{Name, Number, Text};
 use crate::view::{
     Heading, Page, Problem, Severity, Tab, Visible, command, field, or_dash, pager, rights_hint, sentence,
@@ -127,6 +128,7 @@ async fn group_page(
     let lag = GroupLag::of(&group.positions);
     let topic = group.positions.first().map(|position| position.topic.as_str());
     let members = plural(group.members.len(), "member");
+    let transactions = open_transactions(console, HeldPartition::of_group(&group).collect()).await;
     let content = html! {
         div #status data-live {
             (Heading {
@@ -149,6 +151,7 @@ async fn group_page(
                     }
                 },
             })
+            (transactions)
         }
         @if let Some(problem) = &problem { (problem) }
         section #lag .columns data-live {

@@ -19,7 +19,8 @@ use varve_api::v1::Topic;
 use varve_types::TopicName;
 
 use crate::http::{Answer, Console, Fields, Request};
-use crate::view::{Problem, choice};
+use crate::transactions::{HeldPartition, describe_transactions};
+use crate::view::{Problem, Visible, choice};
 
 /// Rows of a table on one page.
 const ROWS_MAX: usize = 100;
@@ -144,6 +145,19 @@ fn time(seconds: f64) -> String {
         s if s < 0.9995 => format!("{:.0} ms", s * 1e3),
         s if s < 99.5 => format!("{s:.1} s"),
         s => format!("{} s", human_count(s.round() as u64)),
+    }
+}
+
+/// A note about the transactions for which consumers wait; nothing if there are none.
+async fn open_transactions(console: &Console, held: Vec<HeldPartition<'_>>) -> Markup {
+    let lines = describe_transactions(console.client(), held).await;
+    html! {
+        @if !lines.is_empty() {
+            div .note {
+                p { "Consumers get the records behind an open transaction only after it has ended:" }
+                ul { @for line in &lines { li { (Visible(line)) } } }
+            }
+        }
     }
 }
 

@@ -16,12 +16,13 @@ use varve_client::Client;
 use varve_types::{TopicName, partition_of_key};
 
 use super::topic::{TopicTab, head};
-use super::{parse_position, partition_choice, position_argument, zone_field};
+use super::{open_transactions, parse_position, partition_choice, position_argument, zone_field};
 use crate::http::{Answer, Console, Fields};
 use crate::search::{
     Cursor, Found, Listing, PARTITIONS_MAX, RECORDS_MAX, SEARCH_TIME, Search, format_cursor, parse_cursor,
     read_record,
 };
+use crate::transactions::HeldPartition;
 use crate::value::{Format, preview, value};
 use crate::view::{
     Heading, Page, Problem, Tab, Visible, choice, command, command_line, copyable, field, pager, quoted, url,
@@ -65,8 +66,10 @@ struct Step {
 pub(crate) async fn list(console: &Console, name: &TopicName, query: &Fields) -> Result<Answer, Problem> {
     let topic = console.client().unstable().describe_topic(name.as_str()).await?;
     let records = records(console, &topic, &search(name, query), query).await;
+    let transactions = open_transactions(console, HeldPartition::of_topic(&topic).collect()).await;
     let content = html! {
         (head(console, &topic, TopicTab::Records))
+        (transactions)
         (filter(&topic, query))
         @match &records { Ok(records) => { (records) } Err(problem) => { (problem) } }
     };

@@ -25,7 +25,9 @@ use varve_storage::{SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN};
 use varve_tls::cert::CommonName;
 use varve_types::{ApiError, NodeId, Offset, RECORD_BYTES_SETTING_MAX, Reason, TopicName};
 
-use super::convert::{Answer, context, handle, server_to_proto, servers_response, to_proto_time};
+use super::convert::{
+    Answer, context, handle, open_transaction_to_proto, server_to_proto, servers_response, to_proto_time,
+};
 use super::gate::recover_controller;
 
 /// Rules and subjects of the policy in one response.
@@ -516,6 +518,10 @@ pub(super) fn describe(topic: &Topic, partitions: Vec<PartitionDescription>) -> 
         log_start_offset: partition.size.map(|(_, size)| size.log_start_offset.get()),
         high_watermark: partition.size.map(|(_, size)| size.high_watermark.get()),
         last_stable_offset: partition.size.map(|(_, size)| size.last_stable_offset.get()),
+        open_transaction: partition
+            .size
+            .and_then(|(_, size)| size.oldest_open)
+            .map(open_transaction_to_proto),
         size_bytes: partition.size.map(|(_, size)| size.size_bytes),
         seen_by: partition.size.map(|(node, _)| node.get()),
         archive: partition.size.and_then(|(_, size)| archive(size)),

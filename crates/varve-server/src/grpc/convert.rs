@@ -8,7 +8,7 @@ use varve_api::{headers, prost_types};
 use varve_broker::cluster::{ClusterInfo, ServerInfo};
 use varve_broker::error::invalid;
 use varve_broker::fetch::{FetchRequest, FetchedRecord, OutOfRange, Piece, ReadStart};
-use varve_broker::{Broker, Principal, RequestContext};
+use varve_broker::{Broker, OldestTransaction, Principal, RequestContext};
 use varve_controller::{FeatureLevel, NodeState};
 use varve_env::telemetry::TraceContext;
 use varve_replica::{Consistency, Isolation, Start};
@@ -206,5 +206,13 @@ pub(super) fn server_from_proto(server: v1::Server) -> ServerInfo {
         leaders: server.leaders,
         feature_level: FeatureLevel::new(server.feature_level),
         maintenance_end: maintenance_end.map(Timestamp::new),
+    }
+}
+
+pub(super) fn open_transaction_to_proto(open: OldestTransaction) -> v1::OpenTransaction {
+    v1::OpenTransaction {
+        producer_id: open.producer.get(),
+        first_offset: open.first_offset.get(),
+        start_time: Some(to_proto_time(open.since)),
     }
 }

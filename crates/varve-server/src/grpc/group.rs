@@ -20,7 +20,7 @@ use varve_broker::transactions::Protocol;
 use varve_controller::PARTITIONS_MAX;
 use varve_types::{ApiError, Offset, Reason, TopicId, TopicName, meta};
 
-use super::convert::{Answer, handle, to_proto_time};
+use super::convert::{Answer, handle, open_transaction_to_proto, to_proto_time};
 use super::transaction::transactional_producer;
 use crate::security::ConnectInfo;
 
@@ -322,6 +322,7 @@ fn position((position, lag): (CommittedPosition, Option<PartitionLag>)) -> v1::G
         end_offset: lag.map(|lag| lag.high_watermark.get()),
         lag_records: lag.and_then(|lag| lag.records),
         lag_time,
+        open_transaction: lag.and_then(|lag| lag.oldest_open).map(open_transaction_to_proto),
     }
 }
 

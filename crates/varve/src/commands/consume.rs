@@ -2,6 +2,7 @@
 
 mod group;
 pub(crate) mod render;
+mod transactions;
 
 use std::time::Duration;
 
@@ -14,6 +15,7 @@ use varve_console::display::position::{EndPosition, StartPosition, parse_end, pa
 use varve_types::{Timestamp, TopicId, TopicName};
 
 use self::render::{RawFormat, Renderer};
+use self::transactions::TransactionNotes;
 use crate::cli::{ConnectArgs, Verbosity, topic_name};
 use crate::commands::completion;
 use crate::commands::connection::Connection;
@@ -43,7 +45,8 @@ continues with the first record of the new topic. The records of a partition are
 With --group, the command joins a consumer group. The group gives each partition to one of its members, and stores the offsets of the \
 records that were printed. A command that joins later continues there, and --from only applies to partitions without an offset.
 
-While a transaction is open, a partition ends before its first record, unless --isolation is uncommitted.
+While a transaction is open, a partition ends before its first record, unless --isolation is uncommitted. The command names \
+the transaction on standard error.
 
 Compaction and transactions leave gaps in the offsets. --from -N begins N offsets before the end of the last committed record, and \
 can then print fewer than N records.
@@ -184,24 +187,37 @@ struct ConsumeRun<'a> {
 impl ConsumeRun<'_> {
     async fn run(&mut self, topic: &Topic) -> Result<(), Failure> {
         self.renderer.begin(&mut self.out)?;
-        let result = match &self.args.group {
-            Some(group) => self.read_as_member(group, topic.partitions.len()).await,
-            None => self.read_topic(topic).await,
+        let args = self.args;
+        let client = self.connection.client.clone();
+        let notes = TransactionNotes { client, args, started_ms: self.started_ms, verbosity: self.verbosity };
+        let follows = args.follow || args.group.is_some();
+        let read = async {
+            match &args.group {
+                Some(group) => self.read_as_member(group, topic.partitions.len()).await,
+                None => self.read_topic(topic).await,
+            }
+        };
+        let result = tokio::select! {
+            biased;
+            result = read => result,
+            never = notes.watch(topic), if follows => match never {},
         };
         // After an error, the output so far is still complete.
         self.renderer.end(&mut self.out)?;
         self.out.flush()?;
-        if result.is_ok() && !self.renderer.has_written() {
+        result?;
+        if self.records_left == Some(0) {
+            return Ok(());
+        }
+        let held = if follows { Vec::new() } else { notes.held_partitions(topic) };
+        if held.is_empty() && !self.renderer.has_written() {
             self.explain_empty();
         }
-        result
+        notes.print(held).await;
+        Ok(())
     }
 
-    /// Explains an empty output, unless no records were requested.
     fn explain_empty(&self) {
-        if self.records_left == Some(0) {
-            return;
-        }
         let has_end = self.args.until.is_some_and(|until| until != EndPosition::End);
         self.verbosity.status(&match self.args.from {
             _ if self.args.key.is_some() => "found no record with this key".to_owned(),

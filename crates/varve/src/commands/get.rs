@@ -2,9 +2,10 @@
 
 use clap::Args;
 use varve_client::ConsumedRecord;
+use varve_console::transactions::{HeldPartition, describe_transactions};
 use varve_types::{BATCH_BYTES_MAX, BatchBuilder, Compression, HeaderRef, Limits, RecordRef, TopicName};
 
-use crate::cli::{ConnectArgs, topic_name};
+use crate::cli::{ConnectArgs, Verbosity, topic_name};
 use crate::commands::completion;
 use crate::commands::connection::Connection;
 use crate::commands::consume::render::{RawFormat, Renderer};
@@ -21,7 +22,7 @@ Examples:
   varve consume users --key customer-42     all records of the key";
 const NOTES: &str = "\
 The command finds every record that was acknowledged before it started. It exits with code 5 if the topic has no record with the \
-key, or if the newest one has no value: then the key was deleted.
+key, or if the newest one has no value: then the key was deleted. Records of a transaction count from its commit on.
 
 Clients use different hashes for keys, and partitions may have been added. So the command searches all partitions, and prints the \
 record with the latest append time.
@@ -50,7 +51,7 @@ pub(crate) struct GetArgs {
 }
 
 /// Prints the newest value of a key.
-pub(crate) async fn run(args: GetArgs) -> Result<(), Failure> {
+pub(crate) async fn run(args: GetArgs, verbosity: Verbosity) -> Result<(), Failure> {
     args.raw.check(args.output)?;
     let connection = Connection::open(&args.connect).await?;
     let topic = &args.topic;
@@ -60,12 +61,24 @@ pub(crate) async fn run(args: GetArgs) -> Result<(), Failure> {
         get = get.partition(partition);
         place = format!("partition {partition} of {place}");
     }
-    let found = match get.await {
+    let (found, described) =
+        tokio::join!(get.into_future(), connection.client.unstable().describe_topic(topic.as_str()));
+    let found = match found {
         Ok(found) => found,
         Err(error) => {
             return Err(connection.topic_failure(format!("read topic {topic}"), topic, &error).await);
         }
     };
+    // Without the description, the answer is still correct.
+    if let Ok(described) = described {
+        // A newer record is in the same partition, as a rule.
+        let partition = found.as_ref().map(|record| record.partition).or(args.partition);
+        let held = HeldPartition::of_topic(&described);
+        let held = held.filter(|held| partition.is_none_or(|partition| held.partition == partition));
+        for transaction in describe_transactions(&connection.client, held.collect()).await {
+            verbosity.status(&format!("{transaction}: the result does not include its records"));
+        }
+    }
     let key = printable(args.key.as_bytes());
     let message = match found {
         Some(record) if record.value.is_some() => return print(&record, args.output, args.raw),

@@ -9,6 +9,7 @@ use varve_client::ClientError;
 use varve_client::admin::{OffsetChange, ResetError};
 use varve_console::display::groups::{GroupLag, UNKNOWN_LAG, format_lag, lag_ms, member_name, state_name};
 use varve_console::display::position::{StartPosition, parse_start};
+use varve_console::transactions::{HeldPartition, describe_transactions};
 use varve_types::{Offset, Reason, TopicName};
 
 use crate::cli::{ConnectArgs, Verbosity, topic_name};
@@ -148,7 +149,9 @@ async fn describe(args: DescribeArgs) -> Result<(), Failure> {
                 Ok(group) => group,
                 Err(error) => return Err(failure(&connection, "describe", &args.group, &error).await),
             };
-            let description = GroupDescription::new(&args.group, &group);
+            let mut description = GroupDescription::new(&args.group, &group);
+            let held = HeldPartition::of_group(&group).collect();
+            description.open_transactions = describe_transactions(&connection.client, held).await;
             args.watch.output()?.print(args.output, &description, |out| description.write(out))
         })
         .await
@@ -319,6 +322,8 @@ struct GroupDescription<'a> {
     lag_records: Option<u64>,
     /// How long the oldest of them has waited.
     lag_ms: Option<u64>,
+    /// The oldest transactions for which consumers of committed records wait, in words.
+    open_transactions: Vec<String>,
     members: Vec<MemberRow<'a>>,
     partitions: Vec<PositionRow<'a>>,
 }
@@ -375,6 +380,7 @@ impl<'a> GroupDescription<'a> {
             lag,
             lag_records: lag.map(|lag| lag.records),
             lag_ms: lag.map(|lag| lag.ms),
+            open_transactions: Vec::new(),
             members: members.collect(),
             partitions,
         }
@@ -384,6 +390,9 @@ impl<'a> GroupDescription<'a> {
         let members = plural(self.members.len(), "member");
         out.line(&format!("consumer group {} ({}, {members})", self.group, self.state))?;
         out.line(&format!("  {:<9} {}", "lag", self.lag_text()))?;
+        for transaction in &self.open_transactions {
+            out.line(&format!("  {:<9} {transaction}", "held back"))?;
+        }
         out.line(&format!("  {:<9} {}", "assignor", self.assignor))?;
         if !self.members.is_empty() {
             out.line("")?;

@@ -7,14 +7,14 @@ use std::process::Stdio;
 use crate::support::{DEADLINE, Process, Server};
 
 /// A console, and the cookie of its user.
-struct Console {
+pub(crate) struct Console {
     _process: Process,
     address: String,
     cookie: String,
 }
 
 impl Console {
-    fn start(server: &Server) -> Self {
+    pub(crate) fn start(server: &Server) -> Self {
         let mut command = server.varve(&["console", "--no-open", "--listen", "127.0.0.1:0"]);
         let mut process = Process::spawn(command.stdout(Stdio::piped()));
         let line = process.stdout().recv_timeout(DEADLINE).unwrap();
@@ -27,7 +27,7 @@ impl Console {
     }
 
     /// The whole answer. It is empty if the console has panicked.
-    fn get(&self, path: &str) -> String {
+    pub(crate) fn get(&self, path: &str) -> String {
         let mut connection = TcpStream::connect(&self.address).unwrap();
         connection.set_read_timeout(Some(DEADLINE)).unwrap();
         let host = &self.address;

@@ -24,5 +24,6 @@ mod support;
 mod telemetry;
 mod tls;
 mod topics;
+mod transactions;
 mod users;
 mod verify;
