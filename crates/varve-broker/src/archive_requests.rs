@@ -6,13 +6,15 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::time::{Instant, timeout};
-use varve_replica::{ArchiveWorkError, ArchivedLog, BatchId, FileEntry, Mark, MarkId, Partition};
+use tokio::time::timeout;
+use varve_replica::{
+    ArchiveWorkError, ArchivedLog, BatchId, FILES_MAX, FileEntry, LeaseOwner, Mark, MarkedLog, Partition,
+};
 use varve_types::{ApiError, Offset, Reason, Timestamp};
 
 use crate::access::RequestContext;
 use crate::broker::Broker;
-use crate::error::{archive_work_error, timed_out};
+use crate::error::{archive_work_error, quota, timed_out};
 use crate::forward::{ArchiveAnswer, ArchiveRequest, BrokerRequest};
 use crate::local_topics::TopicPartition;
 use crate::route::{Route, Router, is_misrouted};
@@ -25,28 +27,32 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Longest time for a request that moves a file. It waits for its turn, and is limited by the node's archive rate.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
-/// The first pause between two marks while a transaction is open. Each further one is twice as long.
-const TRANSACTION_PAUSE_MIN: Duration = Duration::from_millis(200);
-
-/// The longest of these pauses. Compaction continues in a pause of this length.
-const TRANSACTION_PAUSE_MAX: Duration = Duration::from_secs(10);
-
-/// How long a backup or a branch waits for an open transaction after the longest timeout has passed.
-const MARKER_TIMEOUT: Duration = Duration::from_secs(60);
-
 /// The detail that marks an error for [`is_interrupted`].
 const INTERRUPTED: &str = "interrupted";
 
-/// Whether the partition has changed during a request, or too few replicas had its files. The caller has to begin again:
-/// with a new mark, or at the source of a branch.
+/// The detail that marks an error for [`is_mark_lost`].
+const MARK_LOST: &str = "mark_lost";
+
+/// Whether the partition has changed during a request, or too few replicas had its files. The caller has to find the records
+/// of its mark again.
 pub(crate) fn is_interrupted(error: &ApiError) -> bool {
     error.get(INTERRUPTED).is_some()
+}
+
+/// Whether another attempt with the same mark can succeed.
+pub(crate) fn is_transient(error: &ApiError) -> bool {
+    is_interrupted(error) || error.retryable(true)
+}
+
+/// Whether records of the request's mark may be gone. The caller needs a new cut.
+pub(crate) fn is_mark_lost(error: &ApiError) -> bool {
+    error.get(MARK_LOST).is_some()
 }
 
 /// Calls the methods of [`Partition`] that have the same names on the partition's leader, on whichever node that is.
 ///
 /// Each method fails with `NO_LEADER` if there is none for some seconds, with `TOPIC_NOT_FOUND` if the topic is deleted,
-/// with the errors of a store, or with one that [`is_interrupted`] recognizes.
+/// with the errors of a store, or with one that [`is_interrupted`] or [`is_mark_lost`] recognizes.
 pub(crate) struct LeaderArchive<'a> {
     broker: &'a Broker,
     target: TopicPartition,
@@ -57,46 +63,31 @@ impl<'a> LeaderArchive<'a> {
         Self { broker, target: target.clone() }
     }
 
-    pub(crate) async fn mark(&self) -> Result<Mark, ApiError> {
-        match self.call(ArchiveRequest::Mark, Bytes::new()).await? {
-            (ArchiveAnswer::Mark { id, end, high_watermark, tail_bytes }, body) => {
-                Ok(Mark { id, log: decode_log(body)?, end, high_watermark, tail_bytes })
-            }
+    pub(crate) async fn mark(&self, owner: LeaseOwner) -> Result<Mark, ApiError> {
+        match self.call(ArchiveRequest::Mark { owner }, Bytes::new()).await? {
+            (ArchiveAnswer::Mark(mark), _) => Ok(mark),
             _ => Err(malformed()),
         }
     }
 
-    /// Takes a mark that includes all records that were acknowledged before the first one. A mark ends before an open
-    /// transaction, so this waits until those of that time have ended. `first` keeps the high watermark and the time of
-    /// the first mark for later calls.
-    pub(crate) async fn stable_mark(&self, first: &mut Option<(Offset, Instant)>) -> Result<Mark, ApiError> {
-        let mut pause = TRANSACTION_PAUSE_MIN;
-        loop {
-            let mark = self.mark().await?;
-            let (acknowledged, since) = *first.get_or_insert((mark.high_watermark, Instant::now()));
-            // The high watermark is lower after a recovery with loss.
-            if mark.end >= acknowledged.min(mark.high_watermark) {
-                return Ok(mark);
-            }
-            if since.elapsed() >= self.broker.transaction_timeout_max.saturating_add(MARKER_TIMEOUT) {
-                let message = format!(
-                    "{}: the transaction at offset {} does not end: find it with `varve transaction list`",
-                    self.target, mark.end
-                );
-                return Err(ApiError::new(Reason::TransactionBusy, message));
-            }
-            // The next mark fails if the node stops.
-            drop(timeout(pause, self.broker.shutdown.begun()).await);
-            pause = TRANSACTION_PAUSE_MAX.min(pause * 2);
-        }
+    pub(crate) async fn renew_lease(&self, mark: &Mark) -> Result<(), ApiError> {
+        self.call(ArchiveRequest::RenewLease { mark: mark.clone() }, Bytes::new()).await.map(drop)
+    }
+
+    pub(crate) async fn release_lease(&self, owner: LeaseOwner) -> Result<(), ApiError> {
+        self.call(ArchiveRequest::ReleaseLease { owner }, Bytes::new()).await.map(drop)
+    }
+
+    pub(crate) async fn marked_log(&self, mark: &Mark) -> Result<MarkedLog, ApiError> {
+        decode_marked_log(self.call(ArchiveRequest::MarkedLog { mark: mark.clone() }, Bytes::new()).await?)
     }
 
     pub(crate) async fn batch_id_before(
         &self,
-        mark: MarkId,
+        mark: &Mark,
         end: Offset,
     ) -> Result<Option<BatchId>, ApiError> {
-        match self.call(ArchiveRequest::BatchIdBefore { mark, end }, Bytes::new()).await? {
+        match self.call(ArchiveRequest::BatchIdBefore { mark: mark.clone(), end }, Bytes::new()).await? {
             (ArchiveAnswer::BatchId(id), _) => Ok(id),
             _ => Err(malformed()),
         }
@@ -104,36 +95,42 @@ impl<'a> LeaderArchive<'a> {
 
     pub(crate) async fn back_up_file(
         &self,
-        mark: MarkId,
+        mark: &Mark,
         file: &FileEntry,
         store: &IdentifiedUrl,
     ) -> Result<FileEntry, ApiError> {
-        let request = ArchiveRequest::BackUpFile { mark, store: store.clone() };
+        let request = ArchiveRequest::BackUpFile { mark: mark.clone(), store: store.clone() };
         decode_file(self.call(request, encode_file(file)).await?.1)
     }
 
-    pub(crate) async fn back_up_tail(
+    pub(crate) async fn back_up_records(
         &self,
-        mark: MarkId,
+        mark: &Mark,
         offsets: Range<Offset>,
         store: &IdentifiedUrl,
     ) -> Result<FileEntry, ApiError> {
-        let request = ArchiveRequest::BackUpTail { mark, offsets, store: store.clone() };
+        let request = ArchiveRequest::BackUpRecords { mark: mark.clone(), offsets, store: store.clone() };
         decode_file(self.call(request, Bytes::new()).await?.1)
     }
 
     pub(crate) async fn archive_step(
         &self,
+        mark: &Mark,
         until: Option<Timestamp>,
-        end: &mut Option<Offset>,
-    ) -> Result<Option<ArchivedLog>, ApiError> {
-        match self.call(ArchiveRequest::ArchiveStep { until, end: *end }, Bytes::new()).await? {
-            (ArchiveAnswer::Step { end: chosen }, body) => {
-                *end = chosen;
-                (!body.is_empty()).then(|| decode_log(body)).transpose()
-            }
-            _ => Err(malformed()),
+    ) -> Result<Option<MarkedLog>, ApiError> {
+        match self.call(ArchiveRequest::ArchiveStep { mark: mark.clone(), until }, Bytes::new()).await? {
+            (ArchiveAnswer::Done, _) => Ok(None),
+            answer => decode_marked_log(answer).map(Some),
         }
+    }
+
+    pub(crate) async fn build_for_branch(
+        &self,
+        mark: &Mark,
+        offsets: Range<Offset>,
+    ) -> Result<FileEntry, ApiError> {
+        let request = ArchiveRequest::BuildForBranch { mark: mark.clone(), offsets };
+        decode_file(self.call(request, Bytes::new()).await?.1)
     }
 
     pub(crate) async fn import(
@@ -153,9 +150,10 @@ impl<'a> LeaderArchive<'a> {
 
     async fn call(&self, request: ArchiveRequest, body: Bytes) -> Result<(ArchiveAnswer, Bytes), ApiError> {
         let time_max = match request {
-            ArchiveRequest::Mark | ArchiveRequest::BatchIdBefore { .. } | ArchiveRequest::ArchivedLog => {
-                QUERY_TIMEOUT
-            }
+            ArchiveRequest::Mark { .. }
+            | ArchiveRequest::MarkedLog { .. }
+            | ArchiveRequest::BatchIdBefore { .. }
+            | ArchiveRequest::ArchivedLog => QUERY_TIMEOUT,
             _ => TRANSFER_TIMEOUT,
         };
         tokio::select! {
@@ -230,28 +228,41 @@ impl Broker {
     ) -> Result<(ArchiveAnswer, Bytes), ApiError> {
         let failed = |error| work_error(error, target);
         Ok(match request {
-            ArchiveRequest::Mark => {
-                let Mark { id, log, end, high_watermark, tail_bytes } =
-                    replica.mark().await.map_err(failed)?;
-                (ArchiveAnswer::Mark { id, end, high_watermark, tail_bytes }, log.encode())
+            ArchiveRequest::Mark { owner } => {
+                (ArchiveAnswer::Mark(replica.mark(owner).await.map_err(failed)?), Bytes::new())
+            }
+            ArchiveRequest::RenewLease { mark } => {
+                replica.renew_lease(&mark).await.map_err(failed)?;
+                (ArchiveAnswer::Done, Bytes::new())
+            }
+            ArchiveRequest::ReleaseLease { owner } => {
+                replica.release_lease(owner);
+                (ArchiveAnswer::Done, Bytes::new())
+            }
+            ArchiveRequest::MarkedLog { mark } => {
+                encode_marked_log(replica.marked_log(&mark).await.map_err(failed)?)
             }
             ArchiveRequest::BatchIdBefore { mark, end } => {
-                let id = replica.batch_id_before(mark, end).await.map_err(failed)?;
+                let id = replica.batch_id_before(&mark, end).await.map_err(failed)?;
                 (ArchiveAnswer::BatchId(id), Bytes::new())
             }
             ArchiveRequest::BackUpFile { mark, store } => {
                 let store = self.stores.open_identified(store);
-                let file = replica.back_up_file(mark, &decode_file(body)?, &*store).await.map_err(failed)?;
+                let file = replica.back_up_file(&mark, &decode_file(body)?, &*store).await.map_err(failed)?;
                 (ArchiveAnswer::File, encode_file(&file))
             }
-            ArchiveRequest::BackUpTail { mark, offsets, store } => {
+            ArchiveRequest::BackUpRecords { mark, offsets, store } => {
                 let store = self.stores.open_identified(store);
-                let file = replica.back_up_tail(mark, offsets, &*store).await.map_err(failed)?;
+                let file = replica.back_up_records(&mark, offsets, &*store).await.map_err(failed)?;
                 (ArchiveAnswer::File, encode_file(&file))
             }
-            ArchiveRequest::ArchiveStep { until, mut end } => {
-                let log = replica.archive_step(until, &mut end).await.map_err(failed)?;
-                (ArchiveAnswer::Step { end }, log.map(|log| log.encode()).unwrap_or_default())
+            ArchiveRequest::ArchiveStep { mark, until } => {
+                let marked = replica.archive_step(&mark, until).await.map_err(failed)?;
+                marked.map_or((ArchiveAnswer::Done, Bytes::new()), encode_marked_log)
+            }
+            ArchiveRequest::BuildForBranch { mark, offsets } => {
+                let file = replica.build_for_branch(&mark, offsets).await.map_err(failed)?;
+                (ArchiveAnswer::File, encode_file(&file))
             }
             ArchiveRequest::Import { until } => {
                 let end = replica.import(&decode_log(body)?, until).await.map_err(failed)?;
@@ -269,7 +280,20 @@ fn work_error(error: ArchiveWorkError, target: &TopicPartition) -> ApiError {
         // Not the error of a request that is sent again to the leader: it would fail in the same way.
         return ApiError::new(Reason::ChangeRefused, format!("{target}: {error}")).with(INTERRUPTED, true);
     }
+    if matches!(error, ArchiveWorkError::MarkLost) {
+        return ApiError::new(Reason::ChangeRefused, format!("{target}: {error}")).with(MARK_LOST, true);
+    }
     archive_work_error(error, target)
+}
+
+fn encode_marked_log(marked: MarkedLog) -> (ArchiveAnswer, Bytes) {
+    let MarkedLog { mark, log, end, rest_bytes } = marked;
+    (ArchiveAnswer::MarkedLog { mark, end, rest_bytes }, log.encode())
+}
+
+fn decode_marked_log((head, body): (ArchiveAnswer, Bytes)) -> Result<MarkedLog, ApiError> {
+    let ArchiveAnswer::MarkedLog { mark, end, rest_bytes } = head else { return Err(malformed()) };
+    Ok(MarkedLog { mark, log: decode_log(body)?, end, rest_bytes })
 }
 
 fn encode_file(file: &FileEntry) -> Bytes {
@@ -284,6 +308,22 @@ fn decode_file(mut body: Bytes) -> Result<FileEntry, ApiError> {
 
 fn decode_log(body: Bytes) -> Result<ArchivedLog, ApiError> {
     ArchivedLog::decode(body).ok_or_else(malformed)
+}
+
+/// The first records of a mark, up to `end`, as a log with these files.
+///
+/// # Errors
+/// `QUOTA` if there are too many files.
+pub(crate) fn log_of(
+    marked: &MarkedLog,
+    end: Offset,
+    files: Vec<FileEntry>,
+) -> Result<ArchivedLog, ApiError> {
+    let count = files.len();
+    ArchivedLog::new(marked.log.log_start(), end, marked.log.clean_end(), files).ok_or_else(|| match count {
+        ..=FILES_MAX => ApiError::new(Reason::Internal, "the ranges of its files overlap"),
+        _ => quota("partition-files", format!("it needs more than {FILES_MAX} files: shorten its retention")),
+    })
 }
 
 fn malformed() -> ApiError {

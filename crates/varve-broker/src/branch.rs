@@ -1,8 +1,9 @@
 //! Branches: topics that begin with the records of another one, and share its files.
 //!
-//! The leader of each partition of the source moves its tail to the archive. The partition of the branch, which has its
-//! replicas on the same nodes, then imports the names of these files, and each replica links them. From then on the two
-//! topics are independent: a file exists until the last topic that names it has let it go.
+//! A branch has the records of a [`Cut`]. The leader of each partition of the source moves its tail to the archive, and builds
+//! separate files for the records behind an open transaction. The partition of the branch, which has its replicas on the same
+//! nodes, then imports the names of these files, and each replica links them. From then on the two topics are independent: a
+//! file exists until the last topic that names it has let it go.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,13 +14,14 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 use varve_authz::{Action, Object};
 use varve_controller::Origin;
-use varve_replica::FileEntry;
+use varve_replica::{FileEntry, Mark};
 use varve_types::{ApiError, Offset, Timestamp, TopicName};
 
 use crate::access::RequestContext;
-use crate::archive_requests::LeaderArchive;
+use crate::archive_requests::{LeaderArchive, log_of};
 use crate::backup::BackupProgress;
 use crate::broker::Broker;
+use crate::cut::{Cut, GroupOffsets, repeat_lost_cut};
 use crate::import::{
     ImportedRecords, NewImport, TopicImport, compaction_warning, repeat_interrupted, with_retention,
 };
@@ -71,11 +73,12 @@ pub struct Lineage {
 
 impl Broker {
     /// Creates a topic that begins with the records of another one, and has its settings. The first branch of a topic
-    /// takes as long as a copy of it, because its records have to be archived. Waits for open transactions to end.
+    /// takes as long as a copy of it, because its records have to be archived. It has each transaction whole or not at
+    /// all, unless the request has a time.
     ///
     /// # Errors
     /// `PERMISSION_DENIED`; `TOPIC_NOT_FOUND`; `TOPIC_EXISTS`; `INVALID_REQUEST` if the retention would delete all its
-    /// records at once; `TRANSACTION_BUSY` if a transaction does not end; if a partition has no leader.
+    /// records at once; if a partition or a coordinator of transactions has no leader.
     pub async fn branch_topic(
         &self,
         ctx: &RequestContext,
@@ -88,9 +91,10 @@ impl Broker {
         // The branch must get the newest settings and partitions.
         self.topics.barrier().await?;
         let source = self.topics.get(source.as_str()).await?;
+        let source_partition = source.partition(0)?.id();
         let origin = Origin::Branch {
             source: source.name.to_string(),
-            source_partition: source.partition(0)?.id(),
+            source_partition,
             at,
             backup_store: source.definition.backup_store().map(str::to_owned),
         };
@@ -108,22 +112,19 @@ impl Broker {
             replication_factor: source.definition.replication_factor,
             settings: with_retention(&source.definition.settings, retention_ms),
         };
-        progress.send_modify(|progress| progress.partitions_total = new.partitions.into());
-        let import = TopicImport::begin(&self.topics, new).await?;
-        let branch = import.topic()?;
-        let pairs: Vec<_> = source.partitions().zip(branch.partitions()).collect();
-        let mut steps = Vec::new();
-        for (from, to) in &pairs {
-            steps.push(repeat_interrupted(move || self.branch_partition(from, to, at)));
-        }
-        let mut steps = stream::iter(steps).buffer_unordered(PARTITIONS_AT_ONCE);
-        let mut records = ImportedRecords::default();
-        let mut may_lack_keys = false;
-        while let Some((imported, is_cut_and_compacted)) = steps.try_next().await? {
-            records = records.merge(imported);
-            may_lack_keys |= is_cut_and_compacted;
-            progress.send_modify(|progress| progress.partitions_done += 1);
-        }
+        // Partitions import only once, so each cut needs a new topic.
+        let attempt = || async {
+            let partitions_total = new.partitions.into();
+            progress.send_replace(BackupProgress { partitions_total, ..BackupProgress::default() });
+            let import = TopicImport::begin(&self.topics, new.clone()).await?;
+            let branch = import.topic()?;
+            let is_source = |topic: &Topic| topic.definition.partitions.first() == Some(&source_partition);
+            let cut = Cut::take(self, &is_source, GroupOffsets::Excluded).await?;
+            let copied =
+                cut.keep_during(self.branch_partitions(&cut, &source, &branch, at, progress)).await?;
+            Ok((import, branch, copied))
+        };
+        let (import, branch, (records, may_lack_keys)) = repeat_lost_cut(attempt).await?;
         let retention_warning =
             self.check_import_retention(&name, &branch.definition.settings, records, true)?;
         let warnings =
@@ -133,29 +134,63 @@ impl Broker {
         Ok(Branched { topic, size_bytes: records.size_bytes, warnings })
     }
 
-    /// Archives a partition of the source, and imports the result at once: the source keeps these files only for a minute.
-    /// Returns the records, and whether `at` has cut a compacted partition.
+    /// Fills the partitions of a branch. Returns their records, and whether `at` has cut a compacted partition.
+    async fn branch_partitions(
+        &self,
+        cut: &Cut<'_>,
+        source: &Arc<Topic>,
+        branch: &Arc<Topic>,
+        at: Option<Timestamp>,
+        progress: &watch::Sender<BackupProgress>,
+    ) -> Result<(ImportedRecords, bool), ApiError> {
+        let mut steps = Vec::new();
+        for (from, to) in source.partitions().zip(branch.partitions()) {
+            steps.push(async move {
+                let mark = cut.mark(&from)?;
+                let copied = repeat_interrupted(|| self.branch_partition(&from, &to, mark, at)).await;
+                cut.release(&from).await;
+                copied
+            });
+        }
+        let mut steps = stream::iter(steps).buffer_unordered(PARTITIONS_AT_ONCE);
+        let mut records = ImportedRecords::default();
+        let mut may_lack_keys = false;
+        while let Some((imported, is_cut_and_compacted)) = steps.try_next().await? {
+            records = records.merge(imported);
+            may_lack_keys |= is_cut_and_compacted;
+            progress.send_modify(|progress| progress.partitions_done += 1);
+        }
+        Ok((records, may_lack_keys))
+    }
+
+    /// Puts the marked records of a partition of the source into files, and imports these.
     async fn branch_partition(
         &self,
         from: &TopicPartition,
         to: &TopicPartition,
+        mark: &Mark,
         at: Option<Timestamp>,
     ) -> Result<(ImportedRecords, bool), ApiError> {
         let source = LeaderArchive::new(self, from);
-        wait_for_transactions(&source, at).await?;
-        let mut end = None;
-        let log = loop {
-            if let Some(log) = source.archive_step(at, &mut end).await? {
-                break log;
+        let marked = loop {
+            if let Some(marked) = source.archive_step(mark, at).await? {
+                break marked;
             }
         };
+        let mut files = marked.log.files().to_vec();
+        let mut rest = marked.log.end()..marked.end;
+        while !rest.is_empty() {
+            let file = source.build_for_branch(&marked.mark, rest.clone()).await?;
+            rest.start = file.end;
+            files.push(file);
+        }
+        let log = log_of(&marked, marked.end, files)?;
         if log.end() > Offset::default() {
             LeaderArchive::new(self, to).import(&log, None).await?;
         }
-        // After the cut, the log no longer shows where the partition and its compacted part end.
-        let uncut = if at.is_some() { Some(source.mark().await?) } else { None };
+        // The log no longer shows where the compacted part of the source ends.
         let is_cut_and_compacted =
-            uncut.is_some_and(|uncut| uncut.log.clean_end() > Offset::default() && uncut.end > log.end());
+            log.end() < mark.end && source.archived_log().await?.clean_end() > Offset::default();
         Ok((ImportedRecords::of(&log, None), is_cut_and_compacted))
     }
 
@@ -205,20 +240,6 @@ impl Broker {
         let shared = log.files().iter().filter(|file| !unshared.contains(&identity(file)));
         Ok(shared.map(|file| file.size_bytes).sum())
     }
-}
-
-/// A branch ends before an open transaction. Waits for those that would keep acknowledged records up to `at` out of it.
-async fn wait_for_transactions(source: &LeaderArchive<'_>, at: Option<Timestamp>) -> Result<(), ApiError> {
-    let mark = source.mark().await?;
-    if mark.end >= mark.high_watermark {
-        return Ok(());
-    }
-    if let Some(at) = at
-        && source.batch_id_before(mark.id, mark.end).await?.is_some_and(|last| last.append_time > at)
-    {
-        return Ok(());
-    }
-    source.stable_mark(&mut None).await.map(drop)
 }
 
 /// Two entries with the same identity take the space of one file. Files in a backup and on the disks have equal keys.

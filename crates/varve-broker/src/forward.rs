@@ -19,8 +19,8 @@ use tokio::time::timeout;
 use varve_env::telemetry::TraceContext;
 use varve_net::{Payload, PeerAnswer, PeerClient, PeerLane, PeerUnreachable};
 use varve_replica::{
-    Acks, ArchiveStatus, BatchId, Consistency, Isolation, MarkId, Newest, Partition, Produce, Produced,
-    Progress, Searched, Start,
+    Acks, ArchiveStatus, BatchId, Consistency, Isolation, LeaseOwner, Mark, Newest, Partition, Produce,
+    Produced, Progress, Searched, Start,
 };
 use varve_storage::{BoundedRead, StoredBatch};
 use varve_types::{
@@ -109,15 +109,23 @@ pub(crate) enum BrokerRequest<G = (), T = ()> {
 #[serde(rename_all = "snake_case")]
 pub(crate) enum ArchiveRequest {
     /// The answer is [`ArchiveAnswer::Mark`].
-    Mark,
+    Mark { owner: LeaseOwner },
+    /// The answer is [`ArchiveAnswer::Done`].
+    RenewLease { mark: Mark },
+    /// The answer is [`ArchiveAnswer::Done`].
+    ReleaseLease { owner: LeaseOwner },
+    /// The answer is [`ArchiveAnswer::MarkedLog`].
+    MarkedLog { mark: Mark },
     /// The answer is [`ArchiveAnswer::BatchId`].
-    BatchIdBefore { mark: MarkId, end: Offset },
+    BatchIdBefore { mark: Mark, end: Offset },
     /// The body has the file's entry. The answer is [`ArchiveAnswer::File`].
-    BackUpFile { mark: MarkId, store: IdentifiedUrl },
+    BackUpFile { mark: Mark, store: IdentifiedUrl },
     /// The answer is [`ArchiveAnswer::File`].
-    BackUpTail { mark: MarkId, offsets: Range<Offset>, store: IdentifiedUrl },
-    /// The answer is [`ArchiveAnswer::Step`].
-    ArchiveStep { until: Option<Timestamp>, end: Option<Offset> },
+    BackUpRecords { mark: Mark, offsets: Range<Offset>, store: IdentifiedUrl },
+    /// The answer is [`ArchiveAnswer::MarkedLog`], or [`ArchiveAnswer::Done`] if further steps are needed.
+    ArchiveStep { mark: Mark, until: Option<Timestamp> },
+    /// The answer is [`ArchiveAnswer::File`].
+    BuildForBranch { mark: Mark, offsets: Range<Offset> },
     /// The body has the log. The answer is [`ArchiveAnswer::Imported`].
     Import { until: Option<Timestamp> },
     /// The answer is [`ArchiveAnswer::Log`].
@@ -128,20 +136,17 @@ pub(crate) enum ArchiveRequest {
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum ArchiveAnswer {
+    Mark(Mark),
+    Done,
     /// The body has the log.
-    Mark {
-        id: MarkId,
+    MarkedLog {
+        mark: Mark,
         end: Offset,
-        high_watermark: Offset,
-        tail_bytes: u64,
+        rest_bytes: u64,
     },
     BatchId(Option<BatchId>),
-    /// The body has the entry of the file that was uploaded.
+    /// The body has the entry of the file that was uploaded or built.
     File,
-    /// The body has the log once the archive has reached `end`, and is empty before.
-    Step {
-        end: Option<Offset>,
-    },
     Imported {
         end: Offset,
     },

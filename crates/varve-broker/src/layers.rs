@@ -23,7 +23,7 @@ const LAYERS: [&[&str]; 7] = [
     &["local_topics", "forward", "health", "replicas"],
     &["topics", "route", "produce", "fetch", "admin"],
     &["shards", "transactions", "groups", "markers"],
-    &["archive_requests", "remote", "import", "backup", "branch"],
+    &["archive_requests", "cut", "remote", "import", "backup", "branch"],
     &["cluster_health", "broker", "peer_service"],
 ];
 

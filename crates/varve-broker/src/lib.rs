@@ -15,6 +15,7 @@ mod broker;
 pub mod cluster;
 mod cluster_health;
 mod cpu_pool;
+mod cut;
 pub mod error;
 mod failing_work;
 pub mod fetch;

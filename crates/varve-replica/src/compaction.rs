@@ -39,7 +39,8 @@ pub(crate) struct PendingErasure {
 impl Partition {
     /// If this replica leads and a pass is due, runs it: moves cleanable records from the tail to the archive, and
     /// removes those that a newer record of their key supersedes. Returns `None` otherwise, while the replicas of the
-    /// partition change, during a backup or a branch of it, and while it has files in a store. May be cancelled.
+    /// partition change, and while it has files in a store. It stays below each [`Mark`](crate::Mark) that has a lease. May be
+    /// cancelled.
     ///
     /// # Errors
     /// If the pass ends early. Nothing is lost then.
@@ -182,6 +183,9 @@ impl Partition {
         let cleanable = self.group().blocking().run(move || partition.cleanable(&policy)).await?;
         let mut bytes_processed = None;
         while let Some(pass) = Pass::plan(&self.manifest(), &cleanable, &policy, limits) {
+            if !self.group().archive_work.leases.begin_pass(cleanable.end) {
+                return Err(ArchiveWorkError::Interrupted);
+            }
             let (pass, bytes) = run_pass(self.group(), turn, pass).await?;
             *bytes_processed.get_or_insert(0) += bytes;
             if !pass.is_partial() {
@@ -197,7 +201,7 @@ impl Partition {
         let group = self.group();
         let (manifest, log_start) = group.applied_archive();
         let append_time = group.peers().append_time();
-        let mut end = self.progress().last_stable_offset;
+        let mut end = self.progress().last_stable_offset.min(group.archive_work.leases.compaction_end());
         let mut oldest_dirty = None;
         let dirty_start = manifest.clean_end().max(log_start);
         if dirty_start < end {

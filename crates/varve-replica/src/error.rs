@@ -263,7 +263,7 @@ pub enum ReadError {
 /// continues from there.
 #[derive(Debug, Error)]
 pub enum ArchiveWorkError {
-    /// The leader, the members or the manifest have changed, a trim has deleted the records, or other work has priority.
+    /// The leader, the members or the manifest have changed, or a trim has deleted the records.
     #[error("the leader, the replicas or the files of the partition have changed meanwhile")]
     Interrupted,
     /// This replica does not lead.
@@ -272,6 +272,11 @@ pub enum ArchiveWorkError {
         /// The leader, if known.
         leader: Option<NodeId>,
     },
+    /// The records of a [`Mark`](crate::Mark) had no lease for a time, and some of them may be gone.
+    #[error(
+        "the leader has changed or a lease has expired, and compaction or a recovery may have removed records since"
+    )]
+    MarkLost,
     /// The manifest has [`FILES_MAX`](crate::FILES_MAX) files.
     #[error(
         "the partition has the maximum number of archive files: shorten its retention, or add partitions"

@@ -17,6 +17,7 @@ mod compaction;
 mod erased_arc;
 mod error;
 mod key_search;
+mod mark;
 mod metrics;
 mod offline;
 mod partition;
@@ -36,12 +37,15 @@ pub use command_log::{CommandLog, StateMachine};
 pub use compaction::Compacted;
 pub use error::{ArchiveWorkError, OpenReplicaError, ProduceError, RaftGroupError, ReadError};
 pub use key_search::{KeyRead, Newest, Searched};
+pub use mark::{BatchId, Mark, MarkedLog};
 pub use offline::{StoredOffsets, read_state};
 pub use partition::{Partition, ProgressWatcher};
 pub use produce::{Acks, Pending, Produce, Produced, RejectedProduce};
 #[cfg(any(test, feature = "testing"))]
 pub use raft::MemoryNetwork;
-pub use raft::{PeerError, PeerNetwork, PeerRequest, PeerResponse, Peers, WireNetwork};
+pub use raft::{
+    LEASE_TIME, LeaseOwner, PeerError, PeerNetwork, PeerRequest, PeerResponse, Peers, WireNetwork,
+};
 #[cfg(any(test, feature = "testing"))]
 pub use raw_commands::RawCommands;
 pub use read::{Consistency, Isolation, Start};
@@ -52,7 +56,7 @@ pub use settings::{
 };
 pub use shared_read::SharedRead;
 pub use status::{ArchiveStatus, FollowerState, LaggingFollower, PartitionStatus, Progress, RaftMembers};
-pub use transfer::{BatchId, Mark, MarkId, PlacePolicy};
+pub use transfer::PlacePolicy;
 pub use varve_archive::{
     ArchivedLog, CompactionLimits, CompactionPolicy, FILE_BYTES_MAX, FILES_MAX, FileEntry, FileHasher,
     FileName, FileReader, FormatError, Manifest, Place, ReadAt, upload_of_key,

@@ -5,19 +5,18 @@
 //! with its name. It is then stored in its new place, and only after that does a manifest name it.
 
 use crate::raft::ManifestTurn;
-use crate::{ArchiveWorkError, Partition, ReadError};
+use crate::{ArchiveWorkError, Mark, MarkedLog, Partition, ReadError};
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 use std::ops::Range;
 use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
 use varve_archive::{
-    ArchivedLog, FILE_BYTES_MAX, FILES_MAX, FileEntry, FileName, FileWriter, ManifestChange, Place,
+    ArchivedLog, FILE_BYTES_MAX, FILES_MAX, FileEntry, FileName, FileWriter, Manifest, ManifestChange, Place,
 };
 use varve_env::store::{ObjectStore, StoreError, StoreErrorKind};
-use varve_storage::{self as storage, ArchiveError, BoundedRead, StoredBatch, Transactions};
-use varve_types::{Limits, Offset, Term, Timestamp};
+use varve_storage::{ArchiveError, BoundedRead, StoredBatch, Transactions, gap_marker};
+use varve_types::{Limits, Offset, Timestamp};
 
 /// Bytes that are read from the disk, or written to it, in one step.
 const STEP_BYTES: usize = 1024 * 1024;
@@ -25,10 +24,6 @@ const STEP_BYTES: usize = 1024 * 1024;
 const DOWNLOAD_BYTES: u64 = 8 * 1024 * 1024;
 /// The largest file that is loaded. Compaction can make a file larger than [`FILE_BYTES_MAX`].
 const LOADED_BYTES_MAX: u64 = 4 * FILE_BYTES_MAX;
-/// How long the manifest stays unchanged after a request of a backup, so that its mark is valid for the next one.
-const BACKUP_PAUSE: Duration = Duration::from_secs(5);
-/// How long the files of a branch's source are kept for the branch to link them.
-const BRANCH_PAUSE: Duration = Duration::from_secs(60);
 /// The time between two moves of less than a full file grows by this much with each file of the partition. A partition
 /// with few records then needs 16 years to reach [`FILES_MAX`].
 const SMALL_FILE_DELAY_MS: u64 = 10_000;
@@ -51,39 +46,6 @@ pub enum PlacePolicy {
     },
 }
 
-/// The records of a partition that a backup copies: its archive, and its tail up to `end`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Mark {
-    /// Identifies this state in later calls.
-    pub id: MarkId,
-    /// The archive. The tail begins at its end.
-    pub log: ArchivedLog,
-    /// The last stable offset.
-    pub end: Offset,
-    /// The high watermark. It is beyond `end` while a transaction is open.
-    pub high_watermark: Offset,
-    /// The estimated size of the tail up to `end`, in bytes.
-    pub tail_bytes: u64,
-}
-
-/// The conditions under which a [`Mark`] is valid. With another manifest, compaction may have removed a record for a
-/// newer one beyond the mark. In another term, the partition may have been recovered with other records.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct MarkId {
-    term: Term,
-    version: u64,
-}
-
-/// Identifies the batch at an offset. Two states of a partition that have the same batch there have the same records
-/// before it (Raft's log matching).
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct BatchId {
-    /// The term of the leader that appended it.
-    pub term: Term,
-    /// When the leader appended it.
-    pub append_time: Timestamp,
-}
-
 /// An archive file in memory.
 struct LoadedFile {
     entry: FileEntry,
@@ -102,8 +64,7 @@ enum Move {
 
 impl Partition {
     /// If this replica leads, moves one file to the place where `policy` wants it, or builds one from the tail there.
-    /// Returns its size in bytes. Returns `None` if nothing is due, while the replicas change, and during a backup or a
-    /// branch of the partition. May be cancelled.
+    /// Returns its size in bytes. Returns `None` if nothing is due, and while the replicas change. May be cancelled.
     ///
     /// # Errors
     /// If the file is not moved. Nothing is lost then.
@@ -122,11 +83,11 @@ impl Partition {
                 Move::ToStore(file) => (load(file).await?, in_store),
                 Move::TailToDisks(offsets) => {
                     self.check_file_count()?;
-                    (self.build_file(offsets, FILE_BYTES_MAX).await?, Place::Local)
+                    (self.build_file(offsets, FILE_BYTES_MAX, None).await?, Place::Local)
                 }
                 Move::TailToStore(offsets, bytes_max) => {
                     self.check_file_count()?;
-                    (self.build_file(offsets, bytes_max).await?, in_store)
+                    (self.build_file(offsets, bytes_max, None).await?, in_store)
                 }
             };
             let size_bytes = file.entry.size_bytes;
@@ -147,116 +108,98 @@ impl Partition {
         Ok(self.applied_log())
     }
 
-    /// Begins the backup of the partition, with all records that were committed before. Compaction and moves pause until
-    /// five seconds after the last call for this backup.
+    /// Copies a file of [`MarkedLog::log`] to a backup, and reads it back. Returns its entry there.
     ///
     /// # Errors
-    /// If this replica does not lead.
-    pub async fn mark(&self) -> Result<Mark, ArchiveWorkError> {
-        let group = self.group();
-        let _pause = group.archive_work.pause(BACKUP_PAUSE);
-        let _builder = group.archive_work.wait_for_changes().await;
-        let term = group.confirm_leadership().await?;
-        let id = MarkId { term, version: self.manifest().version() };
-        let log = self.applied_log();
-        let end = self.progress().last_stable_offset.max(log.end());
-        let high_watermark = self.progress().high_watermark;
-        Ok(Mark { id, tail_bytes: self.tail_bytes(log.end()..end), log, end, high_watermark })
-    }
-
-    /// The id of the batch whose records end at `end`; `None` if there is no such batch.
-    ///
-    /// # Errors
-    /// [`ArchiveWorkError::Interrupted`] if the mark is no longer valid, or if the batch cannot be read.
-    pub async fn batch_id_before(
-        &self,
-        id: MarkId,
-        end: Offset,
-    ) -> Result<Option<BatchId>, ArchiveWorkError> {
-        let _pause = self.group().archive_work.pause(BACKUP_PAUSE);
-        let last = end.prev().filter(|last| *last < self.progress().high_watermark);
-        let read = self.run_blocking(move |partition| match last {
-            Some(last) => partition.read_blocking(last, end, usize::MAX),
-            None => Ok(BoundedRead::EMPTY),
-        });
-        let batches = match read.await {
-            Ok(BoundedRead::Batches(batches)) => batches,
-            Ok(BoundedRead::TooLarge { .. }) | Err(ReadError::Trimmed { .. }) => Vec::new(),
-            Err(error) => return Err(error.into()),
-        };
-        self.check_mark(id)?;
-        let found = batches.iter().find(|stored| Some(stored.batch.last_offset()) == last);
-        Ok(found.map(|stored| BatchId { term: stored.term, append_time: stored.append_time }))
-    }
-
-    /// Copies a file of [`Mark::log`] to a backup, and reads it back. Returns its entry there.
-    ///
-    /// # Errors
-    /// [`ArchiveWorkError::Interrupted`] if the mark is no longer valid or the file was trimmed; if the file cannot be
-    /// read; if the store fails.
+    /// [`ArchiveWorkError::Interrupted`] if the records have to be [found again](Partition::marked_log); if the file cannot
+    /// be read; if the store fails.
     pub async fn back_up_file(
         &self,
-        id: MarkId,
+        mark: &Mark,
         file: &FileEntry,
         store: &dyn ObjectStore,
     ) -> Result<FileEntry, ArchiveWorkError> {
-        // The entries of a mark lack the version, which is part of the name on the disk.
-        let manifest = self.manifest();
-        let listed = manifest.files_from(file.start).first().filter(|listed| listed.name == file.name);
-        let listed = *listed.ok_or(ArchiveWorkError::Interrupted)?;
-        let uploaded = self.back_up(id, store, self.load_file(listed)).await;
-        if uploaded.is_err() && file.end <= self.progress().log_start_offset {
-            return Err(ArchiveWorkError::Interrupted);
+        let kept = self.group().archive_work.leases.kept_manifest(mark.owner);
+        let listed = kept.and_then(|kept| listed_in(&kept, file)).ok_or(ArchiveWorkError::Interrupted)?;
+        let uploaded = self.back_up(store, self.load_file(listed)).await;
+        if uploaded.is_err() {
+            self.check_lease(mark)?;
         }
         uploaded.map(|_| FileEntry { place: Place::Backup, ..*file })
     }
 
-    /// Builds one file from the first of these offsets of the tail, writes it to a backup, and reads it back. Returns its
+    /// Builds one file from the first marked records of these offsets, writes it to a backup, and reads it back. Returns its
     /// entry there.
     ///
     /// # Errors
     /// As [`Partition::back_up_file`].
-    pub async fn back_up_tail(
+    pub async fn back_up_records(
         &self,
-        id: MarkId,
+        mark: &Mark,
         offsets: Range<Offset>,
         store: &dyn ObjectStore,
     ) -> Result<FileEntry, ArchiveWorkError> {
-        self.back_up(id, store, self.build_file(offsets, FILE_BYTES_MAX)).await
+        self.back_up(store, self.build_marked_file(mark, offsets)).await
     }
 
-    /// One step of preparing a branch with the records up to the append time `until`. Moves one file from the tail to the
-    /// archive and returns `None`, or returns the files of the branch once the archive has all its records. The first
-    /// call sets `end` for the later ones. Compaction and moves then pause for a minute.
+    /// One step of preparing a branch with the marked records up to the append time `until`. Moves one file from the tail to
+    /// the archive and returns `None`, or returns the records once the archive has all that the branch can share. Waits for a
+    /// running pass of compaction or move.
     ///
     /// # Errors
-    /// If this replica does not lead, the replicas are changing, or a file cannot be read or written.
+    /// As [`Partition::marked_log`]; if the replicas are changing, or a file cannot be read or written.
     pub async fn archive_step(
         &self,
+        mark: &Mark,
         until: Option<Timestamp>,
-        end: &mut Option<Offset>,
-    ) -> Result<Option<ArchivedLog>, ArchiveWorkError> {
-        let group = self.group();
-        let _pause = group.archive_work.pause(BRANCH_PAUSE);
-        let _builder = group.archive_work.wait_for_changes().await;
-        group.confirm_leadership().await?;
-        let stable_end = match (*end, until) {
-            (Some(end), _) => end.min(self.progress().last_stable_offset),
-            (None, Some(until)) => self.tail_end_at(until).await?,
-            (None, None) => self.progress().last_stable_offset,
-        };
-        *end = Some(stable_end);
-        let log = self.applied_log();
-        if log.end() >= stable_end {
-            return self.cut_at(log, until).await.map(Some);
+    ) -> Result<Option<MarkedLog>, ArchiveWorkError> {
+        self.renew_lease(mark).await?;
+        let mut end = mark.end;
+        if let Some(later) = until.map(|until| Timestamp::new(until.get().saturating_add(1))) {
+            let first_later = self.run_blocking(move |partition| partition.offset_at_time(later)).await?;
+            end = first_later.map_or(end, |offset| offset.min(end));
         }
-        // No holder of a permit waits for `_builder`.
-        let _permit = group.peers().archive_budget().uploads.acquire().await;
-        let turn = group.begin_manifest_changes().await?.ok_or(ArchiveWorkError::Interrupted)?;
-        self.check_file_count()?;
-        let file = self.build_file(log.end()..stable_end, FILE_BYTES_MAX).await?;
-        self.add_to_manifest(&turn, file, Place::Local).await?;
-        Ok(None)
+        let unarchived = || self.applied_log().end()..end.min(mark.stable_end);
+        if !unarchived().is_empty() {
+            let archive = async |turn: ManifestTurn| {
+                let offsets = unarchived();
+                if !offsets.is_empty() {
+                    self.check_file_count()?;
+                    let file = self.build_file(offsets, FILE_BYTES_MAX, None).await?;
+                    self.add_to_manifest(&turn, file, Place::Local).await?;
+                }
+                Ok(None)
+            };
+            return self.in_foreground(archive).await;
+        }
+        let mut marked = self.marked_log(mark).await?;
+        marked.end = end;
+        if end <= marked.log.end() {
+            let kept = self.group().archive_work.leases.kept_manifest(mark.owner);
+            marked.log = self.cut_at(marked.log, until, &kept.unwrap_or_default()).await?;
+            marked.end = marked.log.end();
+        }
+        Ok(Some(marked))
+    }
+
+    /// Builds one file from the first marked records of these offsets, for a branch to import. The file does not enter the
+    /// manifest, and stays on this replica's disk as long as the files of the [`MarkedLog`].
+    ///
+    /// # Errors
+    /// As [`Partition::archive_step`]; [`ArchiveWorkError::Interrupted`] if the records have to be found again.
+    pub async fn build_for_branch(
+        &self,
+        mark: &Mark,
+        offsets: Range<Offset>,
+    ) -> Result<FileEntry, ArchiveWorkError> {
+        let build = async |turn: ManifestTurn| {
+            let file = self.build_marked_file(mark, offsets).await?;
+            let entry = self.store_file(file, Place::Local).await?;
+            // From now on the file counts as replaced.
+            self.group().change_manifest(&turn, ManifestChange::empty(entry.version)).await?;
+            Ok(entry)
+        };
+        self.in_foreground(build).await
     }
 
     /// Lets an empty partition begin with the records of `log` up to the append time `until`, and returns the offset of
@@ -276,7 +219,7 @@ impl Partition {
         if self.progress().high_watermark == Offset::default() {
             // This saves a download. A backup always ends with a batch.
             let until = until.filter(|time| log.last_append_time() > Some(*time));
-            let log = self.cut_at(log.clone(), until).await?;
+            let log = self.cut_at(log.clone(), until, &self.manifest()).await?;
             if log.end() == Offset::default() {
                 return Ok(log.end());
             }
@@ -294,9 +237,16 @@ impl Partition {
         log.expect("the files of a manifest are ordered, and within its end")
     }
 
-    fn check_mark(&self, id: MarkId) -> Result<(), ArchiveWorkError> {
-        let is_valid = self.group().leading() == Some(id.term) && self.manifest().version() == id.version;
-        if is_valid { Ok(()) } else { Err(ArchiveWorkError::Interrupted) }
+    /// Runs work that builds a file and changes the manifest, after the work that is running.
+    async fn in_foreground<T, Work: Future<Output = Result<T, ArchiveWorkError>>>(
+        &self,
+        work: impl FnOnce(ManifestTurn) -> Work,
+    ) -> Result<T, ArchiveWorkError> {
+        let group = self.group();
+        let _builder = group.archive_work.wait_for_changes().await;
+        // No holder of a permit waits for `_builder`.
+        let _permit = group.peers().archive_budget().uploads.acquire().await;
+        work(group.begin_manifest_changes().await?.ok_or(ArchiveWorkError::Interrupted)?).await
     }
 
     fn check_file_count(&self) -> Result<(), ArchiveWorkError> {
@@ -306,17 +256,11 @@ impl Partition {
     /// Uploads a file to a backup. `file` is only polled once it is its turn.
     async fn back_up(
         &self,
-        id: MarkId,
         store: &dyn ObjectStore,
         file: impl Future<Output = Result<LoadedFile, ArchiveWorkError>>,
     ) -> Result<FileEntry, ArchiveWorkError> {
-        let group = self.group();
-        let _pause = group.archive_work.pause(BACKUP_PAUSE);
-        let _turn = group.peers().archive_budget().uploads.acquire().await;
-        self.check_mark(id)?;
-        let file = file.await;
-        self.check_mark(id)?;
-        let LoadedFile { entry, bytes } = file?;
+        let _turn = self.group().peers().archive_budget().uploads.acquire().await;
+        let LoadedFile { entry, bytes } = file.await?;
         let entry = FileEntry { place: Place::Backup, ..entry };
         let key = entry.object_key();
         // An earlier backup may have the same file, and a write that fails could destroy it.
@@ -403,18 +347,16 @@ impl Partition {
     }
 
     /// The records of `log` whose append time is at most `until`. The result ends with a batch, not in a gap: a read
-    /// below the high watermark must find one.
+    /// below the high watermark must find one. `manifest` lists the local files.
     async fn cut_at(
         &self,
         log: ArchivedLog,
         until: Option<Timestamp>,
+        manifest: &Manifest,
     ) -> Result<ArchivedLog, ArchiveWorkError> {
         let Some(time) = until else { return Ok(log) };
-        let manifest = self.manifest();
         for file in log.files().iter().rev().filter(|file| file.first_append_time <= time) {
-            // A local file is found by its entry in the manifest.
-            let listed = manifest.files_from(file.start).first().filter(|listed| listed.name == file.name);
-            let file = *listed.unwrap_or(file);
+            let file = listed_in(manifest, file).unwrap_or(*file);
             let search =
                 move |partition: &Partition| partition.with_file(&file, |reader| reader.end_at(time));
             if let Some(end) = self.run_blocking(search).await? {
@@ -424,15 +366,29 @@ impl Partition {
         Ok(log.cut(log.log_start(), time))
     }
 
-    /// Builds a file from the first of these offsets of the tail. It has at most `bytes_max`, or one batch.
+    async fn build_marked_file(
+        &self,
+        mark: &Mark,
+        offsets: Range<Offset>,
+    ) -> Result<LoadedFile, ArchiveWorkError> {
+        let start = offsets.start;
+        self.check_marked_from(mark, start)?;
+        let file = self.build_file(offsets, FILE_BYTES_MAX, Some(mark)).await;
+        self.check_marked_from(mark, start)?;
+        file
+    }
+
+    /// Builds a file from the first of these offsets: with the records of a mark, or else with the stable ones. It has at most
+    /// `bytes_max`, or one batch.
     async fn build_file(
         &self,
         offsets: Range<Offset>,
         bytes_max: u64,
+        mark: Option<&Mark>,
     ) -> Result<LoadedFile, ArchiveWorkError> {
         let group = self.group();
         let (transactions, stable_end) = group.applied_transactions();
-        let end = offsets.end.min(stable_end);
+        let end = offsets.end.min(mark.map_or(stable_end, |mark| mark.end));
         let expected_bytes = self.tail_bytes(offsets.start..end).min(bytes_max);
         let mut builder = FileBuilder {
             writer: FileWriter::new(group.id(), 0, offsets.start),
@@ -440,17 +396,31 @@ impl Partition {
             rest: offsets.start..end,
             bytes_max,
             transactions,
-            marker: None,
+            mark: mark.cloned(),
+            hidden_last: None,
         };
         while !builder.rest.is_empty() {
             let began = Instant::now();
-            let log = self.log().clone();
-            let bytes_read;
-            (bytes_read, builder) =
-                group.blocking().run(move || builder.advance(&log).map(|bytes| (bytes, builder))).await?;
+            let batches = self.read_step(builder.rest.clone()).await?;
+            let bytes_read = batches.iter().map(|stored| stored.batch.size_bytes() as u64).sum();
+            builder = group.blocking().run(move || builder.push(batches).map(|()| builder)).await?;
             group.peers().archive_budget().spend(bytes_read, began).await;
         }
         group.blocking().run(move || builder.finish()).await
+    }
+
+    /// Reads the first batches of these offsets, from the archive or the tail. After a gap, the first one can be beyond them.
+    async fn read_step(&self, offsets: Range<Offset>) -> Result<Vec<StoredBatch>, ArchiveWorkError> {
+        let Range { start, end } = offsets;
+        let mut max_bytes = STEP_BYTES;
+        loop {
+            match self.run_blocking(move |partition| partition.read_sequential(start, end, max_bytes)).await {
+                Ok(BoundedRead::TooLarge { bytes, .. }) => max_bytes = bytes,
+                Ok(BoundedRead::Batches(batches)) if !batches.is_empty() => return Ok(batches),
+                Ok(_) | Err(ReadError::Trimmed { .. }) => return Err(ArchiveWorkError::Interrupted),
+                Err(error) => return Err(error.into()),
+            }
+        }
     }
 
     /// Reads a whole file from its place, and compares it with its name.
@@ -501,8 +471,15 @@ impl Partition {
         file: LoadedFile,
         place: Place,
     ) -> Result<(), ArchiveWorkError> {
-        let version = self.manifest().version();
-        let entry = FileEntry { place, version, ..file.entry };
+        let entry = self.store_file(file, place).await?;
+        let FileEntry { start, end, version, .. } = entry;
+        let change = ManifestChange { start, end, file: Some(entry), ..ManifestChange::empty(version) };
+        self.group().change_manifest(turn, change).await
+    }
+
+    /// Stores a file in `place`, for the current version of the manifest.
+    async fn store_file(&self, file: LoadedFile, place: Place) -> Result<FileEntry, ArchiveWorkError> {
+        let entry = FileEntry { place, version: self.manifest().version(), ..file.entry };
         let bytes = file.bytes;
         if entry.is_local() {
             let archive = self.log().archive();
@@ -515,13 +492,16 @@ impl Partition {
         } else {
             self.store_of(place)?.put_verified(&entry.object_key(), bytes).await?;
         }
-        let FileEntry { start, end, .. } = entry;
-        let change = ManifestChange { start, end, file: Some(entry), ..ManifestChange::empty(version) };
-        self.group().change_manifest(turn, change).await
+        Ok(entry)
     }
 }
 
-/// Copies the committed batches of the tail into a file in memory.
+/// The entry of a file in a manifest. That of an [`ArchivedLog`] lacks the version, which is part of the name on the disk.
+fn listed_in(manifest: &Manifest, file: &FileEntry) -> Option<FileEntry> {
+    manifest.files_from(file.start).first().copied().filter(|listed| listed.name == file.name)
+}
+
+/// Copies committed batches into a file in memory.
 struct FileBuilder {
     writer: FileWriter,
     bytes: Vec<u8>,
@@ -529,46 +509,48 @@ struct FileBuilder {
     rest: Range<Offset>,
     bytes_max: u64,
     transactions: Transactions,
-    /// Ends the file, unless a committed batch follows.
-    marker: Option<StoredBatch>,
+    /// Its open transactions are left out, however they have ended since.
+    mark: Option<Mark>,
+    /// The last batch, if it was left out. A marker then ends the file.
+    hidden_last: Option<StoredBatch>,
 }
 
 impl FileBuilder {
-    /// Copies the next batches, and returns the bytes that were read. Blocks.
-    fn advance(&mut self, log: &storage::PartitionLog) -> Result<u64, ArchiveWorkError> {
-        let mut batches = match log.read(self.rest.start, self.rest.end, STEP_BYTES) {
-            Ok(batches) if !batches.is_empty() => batches,
-            Ok(_) | Err(storage::ReadError::Trimmed { .. }) => return Err(ArchiveWorkError::Interrupted),
-            Err(error) => return Err(error.into()),
-        };
-        let bytes_read = batches.iter().map(|stored| stored.batch.size_bytes() as u64).sum();
-        self.transactions.keep_committed(&mut batches);
+    /// Copies the next batches. Blocks.
+    fn push(&mut self, batches: Vec<StoredBatch>) -> Result<(), ArchiveWorkError> {
+        let Some(last) = self.rest.end.prev() else { return Ok(()) };
         for stored in batches {
+            let batch = &stored.batch;
+            if batch.base_offset() > last
+                || self.transactions.is_hidden(batch)
+                || self.mark.as_ref().is_some_and(|mark| mark.is_open(batch))
+            {
+                self.rest.start = batch.last_offset().min(last).next();
+                self.hidden_last = Some(stored);
+                continue;
+            }
             if self.writer.record_count() > 0 && self.writer.size_bytes_with(&stored.batch) > self.bytes_max {
                 self.rest.end = self.rest.start;
                 break;
             }
             let start = std::mem::replace(&mut self.rest.start, stored.batch.last_offset().next());
-            if stored.batch.is_marker() {
-                self.marker = Some(stored);
-            } else if stored.batch.base_offset() < start {
+            let kept = if stored.batch.base_offset() < start {
                 // The log starts inside this batch. Nothing would erase its trimmed records from the new file.
-                for batch in
-                    stored.batch.retain_or_split(&Limits::default(), |record| record.offset >= start)?
-                {
-                    self.writer.push(&StoredBatch { batch, ..stored }, None, &mut self.bytes)?;
-                }
+                stored.batch.retain_or_split(&Limits::default(), |record| record.offset >= start)?
             } else {
-                self.writer.push(&stored, None, &mut self.bytes)?;
-                self.marker = None;
+                vec![stored.batch.clone()]
+            };
+            self.hidden_last = kept.is_empty().then(|| stored.clone());
+            for batch in kept {
+                self.writer.push(&StoredBatch { batch, ..stored }, None, &mut self.bytes)?;
             }
         }
-        Ok(bytes_read)
+        Ok(())
     }
 
     fn finish(mut self) -> Result<LoadedFile, ArchiveWorkError> {
-        if let Some(marker) = &self.marker {
-            self.writer.push(marker, None, &mut self.bytes)?;
+        if let (Some(hidden), Some(last)) = (self.hidden_last, self.rest.start.prev()) {
+            self.writer.push(&gap_marker(last, hidden), None, &mut self.bytes)?;
         }
         let entry =
             self.writer.finish(self.rest.start, &mut self.bytes).ok_or(ArchiveWorkError::Interrupted)?;

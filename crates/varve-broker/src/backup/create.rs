@@ -1,4 +1,4 @@
-//! Creates a backup: reads metadata and groups, has the leaders upload what the store lacks, and writes the description.
+//! Creates a backup: takes a cut, has the leaders upload what the store lacks, and writes the description.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -7,12 +7,12 @@ use std::time::Duration;
 use futures::future::try_join_all;
 use futures::{StreamExt, TryStreamExt, stream};
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 use varve_authz::{Action, Object};
 use varve_controller::{Command, LastBackup};
 use varve_env::store::StoreUrl;
 use varve_groups::CommittedOffset;
-use varve_replica::{ArchivedLog, FILES_MAX, FileEntry, FileName, Mark};
+use varve_replica::{ArchivedLog, FileEntry, FileName, Mark, MarkedLog};
 use varve_types::{ApiError, NodeId, Offset, PartitionId, Reason, meta};
 
 use super::lease::Lease;
@@ -22,10 +22,10 @@ use super::repository::{
     SavedTopic, Uploaded,
 };
 use crate::access::RequestContext;
-use crate::archive_requests::{LeaderArchive, is_interrupted};
+use crate::archive_requests::{LeaderArchive, is_mark_lost, is_transient, log_of};
 use crate::backup::{BackupCreated, BackupProgress, TopicFailures, TopicSelection, error_of_all};
 use crate::broker::Broker;
-use crate::error::quota;
+use crate::cut::{Cut, GroupOffsets, repeat_lost_cut};
 use crate::local_topics::{Topic, TopicPartition};
 
 /// Partitions of one leader that are backed up at the same time. The leader limits the uploads themselves.
@@ -43,14 +43,14 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 impl Broker {
     /// Backs up the cluster: topics with their records, users, the policy, and the offsets of consumer groups. Uploads
     /// only what the store lacks, and reads all of that back. A run that fails or is dropped leaves no backup, and the
-    /// next one reuses its files. Waits for the transactions that are open when it reaches their partitions.
+    /// next one reuses its files. Records and offsets are those of one [`Cut`].
     ///
     /// A topic that fails is left out, and is in [`BackupCreated::failures`]. Only a backup with all topics becomes the
     /// cluster's last backup.
     ///
     /// # Errors
-    /// `PERMISSION_DENIED`; `STORE_REJECTED`; `STORE_UNAVAILABLE`; `TRANSACTION_BUSY` if a transaction never ends;
-    /// `CHANGE_REFUSED` during a long prune; if a consumer group cannot be read; the error of the first topic if all fail.
+    /// `PERMISSION_DENIED`; `STORE_REJECTED`; `STORE_UNAVAILABLE`; `CHANGE_REFUSED` during a long prune; if a consumer group
+    /// or a coordinator of transactions is unavailable; the error of the first topic if all fail.
     pub async fn create_backup(
         &self,
         ctx: &RequestContext,
@@ -65,22 +65,23 @@ impl Broker {
         let id = repository.next_id(started).await?;
 
         self.topics.barrier().await?;
-        let is_included =
-            |topic: &Arc<Topic>| !topic.definition.is_internal() && !topic.definition.is_incomplete;
-        let mut topics: Vec<Arc<Topic>> = self.topics.all().values().cloned().collect();
-        topics.retain(is_included);
-        let (excluded, unknown) = select(&mut topics, selection);
         let users = self.view.state().users().map(|(name, user)| (name.to_owned(), user.clone())).collect();
         let (policy, model) = self.authorizer.as_ref().map_or((None, None), |authorizer| {
             authorizer.with_policy(|policy| (Some(policy.text().into()), policy.model_text().map(Into::into)))
         });
-        // Before any mark, so that no group is beyond the end of a partition.
-        let offsets = self.all_committed_offsets(ctx).await?;
 
         let files = Mutex::new(StoredFiles::list(repository).await?);
         let run =
             Run { broker: self, repository, lease: &lease, progress, files, failures: Mutex::default() };
-        let partitions = run.back_up_partitions(&topics).await?;
+        let is_selected = |topic: &Topic| selection.includes(topic.name.as_str());
+        let attempt = || async {
+            run.failures().clear();
+            let cut = Cut::take(self, &is_selected, GroupOffsets::Included).await?;
+            let partitions = cut.keep_during(run.back_up_partitions(&cut)).await?;
+            Ok((cut, partitions))
+        };
+        let (Cut { mut topics, excluded, offsets, .. }, partitions) = repeat_lost_cut(attempt).await?;
+        let unknown = unknown_topics(&topics, selection);
         let StoredFiles { uploaded_files, uploaded_bytes, .. } = *run.files();
         let mut failures = std::mem::take(&mut *run.failures());
         // Leaves out the topics that have failed, or were deleted meanwhile. The ids of partitions are never reused.
@@ -135,10 +136,8 @@ impl Broker {
     }
 }
 
-/// Keeps the selected topics. Returns the names of the others, and an error for each named one that does not exist.
-fn select(topics: &mut Vec<Arc<Topic>>, selection: &TopicSelection) -> (Vec<String>, TopicFailures) {
-    let others = topics.extract_if(.., |topic| !selection.includes(topic.name.as_str()));
-    let excluded = others.map(|topic| topic.name.to_string()).collect();
+/// An error for each named topic that is not among these.
+fn unknown_topics(topics: &[Arc<Topic>], selection: &TopicSelection) -> TopicFailures {
     let found: BTreeSet<&str> = topics.iter().map(|topic| topic.name.as_str()).collect();
     let mut failures = TopicFailures::new();
     for name in selection.named.difference(&selection.excluded) {
@@ -148,7 +147,7 @@ fn select(topics: &mut Vec<Arc<Topic>>, selection: &TopicSelection) -> (Vec<Stri
                 .insert(name.clone(), ApiError::new(Reason::TopicNotFound, message).with(meta::TOPIC, name));
         }
     }
-    (excluded, failures)
+    failures
 }
 
 /// The groups with their offsets in these topics.
@@ -226,10 +225,10 @@ impl Run<'_> {
     /// Leaves out the topic of a partition that has failed.
     ///
     /// # Errors
-    /// If the other topics would fail too: this node stops, or the store does not answer.
+    /// If the backup needs a new cut, or the other topics would fail too: this node stops, or the store does not answer.
     async fn fail_topic(&self, target: &TopicPartition, error: ApiError) -> Result<(), ApiError> {
         let error = failed(target, error);
-        if self.broker.shutdown.has_begun() || self.repository.ids().await.is_err() {
+        if is_mark_lost(&error) || self.broker.shutdown.has_begun() || self.repository.ids().await.is_err() {
             return Err(error);
         }
         tracing::warn!(%error, "the backup leaves out a topic");
@@ -239,18 +238,15 @@ impl Run<'_> {
 
     /// Backs up all partitions, a few on each leader at a time. Those that have failed or were deleted are missing in the
     /// result.
-    async fn back_up_partitions(
-        &self,
-        topics: &[Arc<Topic>],
-    ) -> Result<BTreeMap<PartitionId, Finished>, ApiError> {
+    async fn back_up_partitions(&self, cut: &Cut<'_>) -> Result<BTreeMap<PartitionId, Finished>, ApiError> {
         let mut by_leader = BTreeMap::<Option<NodeId>, Vec<TopicPartition>>::new();
-        for target in topics.iter().flat_map(Topic::partitions) {
+        for target in cut.topics.iter().flat_map(Topic::partitions) {
             by_leader.entry(self.broker.view.leader_hint(target.id())).or_default().push(target);
         }
         let partitions_total = by_leader.values().map(Vec::len).sum::<usize>() as u64;
         self.progress.send_replace(BackupProgress { partitions_total, ..BackupProgress::default() });
         let of_leader = |targets: Vec<TopicPartition>| {
-            let partitions = stream::iter(targets).map(|target| self.back_up_partition(target));
+            let partitions = stream::iter(targets).map(|target| self.back_up_partition(cut, target));
             partitions.buffer_unordered(PARTITIONS_AT_ONCE).try_collect::<Vec<_>>()
         };
         let finished = try_join_all(by_leader.into_values().map(of_leader)).await?;
@@ -258,8 +254,13 @@ impl Run<'_> {
     }
 
     /// Returns `None` if the partition was deleted, or its topic has failed.
-    async fn back_up_partition(&self, target: TopicPartition) -> Result<Option<Finished>, ApiError> {
+    async fn back_up_partition(
+        &self,
+        cut: &Cut<'_>,
+        target: TopicPartition,
+    ) -> Result<Option<Finished>, ApiError> {
         if self.failures().contains_key(target.topic.name.as_str()) {
+            cut.release(&target).await;
             self.progress.send_modify(|progress| progress.partitions_done += 1);
             return Ok(None);
         }
@@ -269,12 +270,12 @@ impl Run<'_> {
             leader: LeaderArchive::new(self.broker, &target),
             progress_key: Uploaded::key(&self.broker.view.identity.cluster_id, target.id()),
             uploaded: None,
-            first_mark: None,
-            goal: None,
+            log_start: None,
             has_advanced: false,
             bytes_left: 0,
         };
-        let result = partition.finish().await;
+        let result = async { partition.finish(cut.mark(&target)?).await }.await;
+        cut.release(&target).await;
         partition.expect_bytes(0);
         self.progress.send_modify(|progress| progress.partitions_done += 1);
         match result {
@@ -295,10 +296,8 @@ struct PartitionRun<'a> {
     progress_key: String,
     /// What the store has at `progress_key`.
     uploaded: Option<Uploaded>,
-    /// The high watermark of the first mark, and when that was taken.
-    first_mark: Option<(Offset, Instant)>,
-    /// The offset up to which records are backed up, and the archive at the last mark.
-    goal: Option<(Offset, ArchivedLog)>,
+    /// The log start offset in the last attempt.
+    log_start: Option<Offset>,
     /// Whether the current attempt has less left to do than the one before.
     has_advanced: bool,
     /// Its share of the bytes that the run still expects to upload.
@@ -306,100 +305,88 @@ struct PartitionRun<'a> {
 }
 
 impl PartitionRun<'_> {
-    /// Uploads the records and the log. Begins again with a new mark after a transient failure.
-    async fn finish(&mut self) -> Result<Finished, ApiError> {
+    /// Uploads the records and the log. Begins again, with the same mark, after a transient failure.
+    async fn finish(&mut self, mark: &Mark) -> Result<Finished, ApiError> {
         let repository = self.run.repository;
-        // Before the mark: if it ends later than the mark, it then belongs to another history.
         self.uploaded = repository.uploaded(&self.progress_key).await?;
         if let Some(uploaded) = &self.uploaded {
             self.run.files().checked.extend(uploaded.log.files().iter().map(|file| file.name));
         }
+        let mut mark = mark.clone();
         let mut attempts = 0;
         let mut failures = 0;
         let log = loop {
-            let error = match self.attempt().await {
+            let error = match self.attempt(&mut mark).await {
                 Ok(log) => break log,
                 Err(error) => error,
             };
             attempts += 1;
             failures = if std::mem::take(&mut self.has_advanced) { 1 } else { failures + 1 };
-            let is_transient = is_interrupted(&error) || error.retryable(true);
             let is_exhausted = failures == FAILURES_MAX || attempts == ATTEMPTS_MAX;
-            if !is_transient || is_exhausted || self.run.broker.shutdown.has_begun() {
+            if !is_transient(&error) || is_exhausted || self.run.broker.shutdown.has_begun() {
                 return Err(error);
             }
-            tracing::debug!(partition = %self.target, %error, "the backup takes a new mark");
+            tracing::debug!(partition = %self.target, %error, "the backup of a partition begins again");
             sleep(RETRY_PAUSE * failures).await;
         };
         Ok((repository.put_log(self.target.id(), &log).await?, log))
     }
 
-    async fn attempt(&mut self) -> Result<ArchivedLog, ApiError> {
-        let mark = self.leader.stable_mark(&mut self.first_mark).await?;
-        let goal = self.choose_goal(&mark);
-        let is_same_history = self.is_same_history(&mark).await?;
+    async fn attempt(&mut self, mark: &mut Mark) -> Result<ArchivedLog, ApiError> {
+        let marked = self.leader.marked_log(mark).await?;
+        mark.clone_from(&marked.mark);
+        let log_start = marked.log.log_start();
+        self.has_advanced = self.log_start.replace(log_start).is_some_and(|earlier| earlier < log_start);
+        let is_same_history = self.is_same_history(&marked).await?;
         if !is_same_history {
             // Progress that names no batch is never relied on, and is kept so that it is not written again unchanged.
             self.uploaded.take_if(|uploaded| uploaded.last_batch.is_some());
         }
-        let Plan { stored: mut files, uploads, end } = {
+        let Plan { stored: mut files, mut uploads, end: stable_end } = {
             let previous = self.uploaded.as_ref().filter(|_| is_same_history);
             let previous = previous.map(|uploaded| uploaded.log.files()).unwrap_or_default();
+            // A backup with a later cut may have written the progress.
+            let previous = &previous[..previous.partition_point(|file| file.end <= mark.stable_end)];
             let stored = self.run.files();
-            plan(&mark.log, goal, previous, |file| stored.has(file) && stored.checked.contains(&file.name))
+            let is_stored = |file: &FileEntry| stored.has(file) && stored.checked.contains(&file.name);
+            plan(&marked.log, mark.stable_end, previous, is_stored)
         };
-        self.expect_bytes(uploads.iter().map(|upload| estimate_bytes(upload, &mark)).sum());
+        // In files of their own, because they leave out the open transactions.
+        uploads.push(Upload::Tail(stable_end..marked.end));
+        self.expect_bytes(uploads.iter().map(|upload| estimate_bytes(upload, &marked)).sum());
         // Names the reused files, so that a prune keeps them for the next run if this one fails.
-        self.save_progress(&mark, &files).await?;
+        self.save_progress(&marked, &files).await?;
         let store = self.run.lease.store();
         for upload in uploads {
             match upload {
                 Upload::File { file, start } => {
-                    let file = self.leader.back_up_file(mark.id, &file, store).await?;
-                    self.add(&mark, &mut files, FileEntry { start, ..file }).await?;
+                    let file = self.leader.back_up_file(mark, &file, store).await?;
+                    self.add(&marked, &mut files, FileEntry { start, ..file }).await?;
                 }
                 Upload::Tail(mut offsets) => {
                     while !offsets.is_empty() {
-                        let file = self.leader.back_up_tail(mark.id, offsets.clone(), store).await?;
+                        let file = self.leader.back_up_records(mark, offsets.clone(), store).await?;
                         offsets.start = file.end;
-                        self.add(&mark, &mut files, file).await?;
+                        self.add(&marked, &mut files, file).await?;
                     }
                 }
             }
         }
-        log_of(&mark, end, files)
-    }
-
-    /// Keeps the end of the first mark, so that a partition that is written faster than it is uploaded is finished too.
-    /// After compaction the end has to follow: records before it may have been removed in favor of later ones.
-    fn choose_goal(&mut self, mark: &Mark) -> Offset {
-        let may_be_compacted = self.target.topic.settings.compacts() || mark.log.clean_end().get() > 0;
-        let goal = match &self.goal {
-            Some((goal, earlier)) => {
-                self.has_advanced = mark.log.log_start() > earlier.log_start();
-                let is_only_trimmed = earlier.files().ends_with(mark.log.files())
-                    && mark.log.end() <= earlier.end().max(mark.log.log_start());
-                if may_be_compacted && !is_only_trimmed { mark.end } else { mark.end.min(*goal) }
-            }
-            None => mark.end,
-        };
-        self.goal = Some((goal, mark.log.clone()));
-        goal
+        log_of(&marked, marked.end, files)
     }
 
     /// Whether the uploaded files have the records that the partition has at their offsets. A partition that was
     /// recovered with loss uses offsets a second time.
-    async fn is_same_history(&self, mark: &Mark) -> Result<bool, ApiError> {
+    async fn is_same_history(&self, marked: &MarkedLog) -> Result<bool, ApiError> {
         let Some(Uploaded { log, last_batch: Some(last_batch) }) = &self.uploaded else { return Ok(false) };
-        Ok(log.log_start() <= mark.log.log_start()
-            && log.end() <= mark.end
-            && self.leader.batch_id_before(mark.id, log.end()).await? == Some(*last_batch))
+        Ok(log.log_start() <= marked.log.log_start()
+            && self.leader.batch_id_before(&marked.mark, log.end()).await? == Some(*last_batch))
     }
 
     /// Adds a file that was just uploaded.
     async fn add(
         &mut self,
-        mark: &Mark,
+        marked: &MarkedLog,
         files: &mut Vec<FileEntry>,
         file: FileEntry,
     ) -> Result<(), ApiError> {
@@ -421,19 +408,21 @@ impl PartitionRun<'_> {
             progress.bytes_total += file.size_bytes;
         });
         files.insert(files.partition_point(|other| other.start < file.start), file);
-        self.save_progress(mark, files).await?;
+        self.save_progress(marked, files).await?;
         self.has_advanced = true;
         Ok(())
     }
 
-    /// Writes the partition's progress, unless that has these files already.
-    async fn save_progress(&mut self, mark: &Mark, files: &[FileEntry]) -> Result<(), ApiError> {
+    /// Writes the partition's progress, unless that has these files already. It never names a file beyond the last stable
+    /// offset: the next backup may have to contain a transaction that such a file leaves out.
+    async fn save_progress(&mut self, marked: &MarkedLog, files: &[FileEntry]) -> Result<(), ApiError> {
+        let files = &files[..files.partition_point(|file| file.end <= marked.mark.stable_end)];
         let Some(end) = files.last().map(|file| file.end) else { return Ok(()) };
-        let log = log_of(mark, end, files.to_vec())?;
+        let log = log_of(marked, end, files.to_vec())?;
         if self.uploaded.as_ref().is_some_and(|uploaded| uploaded.log == log) {
             return Ok(());
         }
-        let uploaded = Uploaded { log, last_batch: self.leader.batch_id_before(mark.id, end).await? };
+        let uploaded = Uploaded { log, last_batch: self.leader.batch_id_before(&marked.mark, end).await? };
         self.run.repository.put_uploaded(&self.progress_key, &uploaded).await?;
         self.uploaded = Some(uploaded);
         Ok(())
@@ -448,21 +437,13 @@ impl PartitionRun<'_> {
     }
 }
 
-fn log_of(mark: &Mark, end: Offset, files: Vec<FileEntry>) -> Result<ArchivedLog, ApiError> {
-    let count = files.len();
-    ArchivedLog::new(mark.log.log_start(), end, mark.log.clean_end(), files).ok_or_else(|| match count {
-        ..=FILES_MAX => ApiError::new(Reason::Internal, "the ranges of its files overlap"),
-        _ => quota("partition-files", format!("it needs more than {FILES_MAX} files: shorten its retention")),
-    })
-}
-
-fn estimate_bytes(upload: &Upload, mark: &Mark) -> u64 {
+fn estimate_bytes(upload: &Upload, marked: &MarkedLog) -> u64 {
     match upload {
         Upload::File { file, .. } => file.size_bytes,
         Upload::Tail(offsets) => {
             let count = offsets.end.distance_from(offsets.start).unwrap_or_default();
-            let all = mark.end.distance_from(mark.log.end()).unwrap_or_default().max(1);
-            (u128::from(mark.tail_bytes) * u128::from(count) / u128::from(all)) as u64
+            let all = marked.end.distance_from(marked.log.end()).unwrap_or_default().max(1);
+            (u128::from(marked.rest_bytes) * u128::from(count) / u128::from(all)) as u64
         }
     }
 }

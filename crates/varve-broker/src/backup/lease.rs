@@ -529,7 +529,7 @@ impl<'a> CopyLeases<'a> {
 #[cfg(test)]
 mod tests {
     use varve_env::store::{StoreFaults, Stores};
-    use varve_replica::{Acks, Partition, PlacePolicy};
+    use varve_replica::{Acks, LeaseOwner, Partition, PlacePolicy};
     use varve_types::TopicName;
 
     use super::*;
@@ -666,9 +666,8 @@ mod tests {
         let lease = Lease::for_backup(cluster.any(), &url()).await.unwrap();
         let elsewhere = IdentifiedUrl { url: "/own/disk".to_owned(), ..lease.store().clone() };
         let archive = LeaderArchive::new(cluster.any(), &leader(&cluster).await.0);
-        let mark = within(archive.mark()).await.unwrap();
-        let error =
-            within(archive.back_up_tail(mark.id, mark.log.end()..mark.end, &elsewhere)).await.unwrap_err();
+        let mark = within(archive.mark(LeaseOwner(1))).await.unwrap();
+        let error = within(archive.back_up_records(&mark, 0.into()..mark.end, &elsewhere)).await.unwrap_err();
         assert!(error.message.contains("sees another store"), "{error}");
         assert_eq!(cluster.stores.objects(&elsewhere.url.parse().unwrap()), []);
     }

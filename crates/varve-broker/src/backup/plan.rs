@@ -26,14 +26,14 @@ pub(super) struct Plan {
 pub(super) enum Upload {
     /// A file of the archive. The backup uses it from `start` on.
     File { file: FileEntry, start: Offset },
-    /// Records of the tail, in as many files as they need.
+    /// Records after the archive, in as many files as they need.
     Tail(Range<Offset>),
 }
 
 /// Plans the backup of the records before `goal`, which is a batch border and not in the compacted part. The plan ends
 /// later if a file or the log start does.
 ///
-/// `archive` is the log of a mark. `previous` are the files of an earlier run, in order, and of the same history.
+/// `archive` is the log of a mark. `previous` are files of an earlier run that end by `goal`, in order, and of the same history.
 pub(super) fn plan(
     archive: &ArchivedLog,
     goal: Offset,

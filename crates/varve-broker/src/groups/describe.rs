@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use futures::future::join_all;
+use futures::future::{join_all, try_join_all};
 use varve_authz::{Action, Object};
 use varve_groups::{
     Assignor, CONSUMER_PROTOCOL_TYPE, CommittedOffset, Generation, GenerationMember, Group, Member,
@@ -219,21 +219,23 @@ impl Broker {
         ctx: &RequestContext,
     ) -> Result<Vec<(Arc<str>, PartitionId, CommittedOffset)>, ApiError> {
         let Some(topic) = self.topics.known(GROUPS_TOPIC) else { return Ok(Vec::new()) };
-        let ctx = RequestContext { may_forward: true, ..ctx.clone() };
-        let no_group: Arc<str> = Arc::from("");
-        let mut all = Vec::new();
-        for shard in topic.partitions() {
-            let mut after = None;
+        let ctx = &RequestContext { may_forward: true, ..ctx.clone() };
+        let no_group: &Arc<str> = &Arc::from("");
+        let of_shard = |shard: TopicPartition| async move {
+            let mut all: Vec<(Arc<str>, PartitionId, CommittedOffset)> = Vec::new();
             loop {
-                let request = GroupRequest::AllOffsets { after };
-                let answer = self.ask_shard(&ctx, shard.clone(), &no_group, request).await?;
-                let GroupAnswer::AllOffsets(offsets) = answer else { return Err(unexpected_answer()) };
-                let Some((group, partition, _)) = offsets.last() else { break };
-                after = Some((Arc::clone(group), *partition));
-                all.extend(offsets);
+                let after = all.last().map(|(group, partition, _)| (Arc::clone(group), *partition));
+                match self.ask_shard(ctx, shard.clone(), no_group, GroupRequest::AllOffsets { after }).await?
+                {
+                    GroupAnswer::AllOffsets(offsets) if offsets.is_empty() => return Ok(all),
+                    GroupAnswer::AllOffsets(offsets) => all.extend(offsets),
+                    _ => return Err(unexpected_answer()),
+                }
             }
-        }
-        Ok(all)
+        };
+        // All at once, because commits of transactions wait meanwhile.
+        let shards: Vec<_> = topic.partitions().map(of_shard).collect();
+        Ok(try_join_all(shards).await?.into_iter().flatten().collect())
     }
 
     /// The groups that this node coordinates and the caller may see. Kafka's clients ask every node. Fails if this node

@@ -1,6 +1,6 @@
 //! Transactions for operators: lists, descriptions, aborts, health and metrics.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -153,6 +153,37 @@ impl Broker {
             found.extend(of_shard);
         }
         Ok(found)
+    }
+
+    /// Has a shard delay the commits in these partitions for at most `time`. Returns once its earlier commits have their
+    /// markers there, or else with the transactional id of one that lacks them.
+    ///
+    /// # Errors
+    /// If the shard does not answer.
+    pub(crate) async fn hold_commits(
+        &self,
+        shard: &TopicPartition,
+        id: u64,
+        partitions: &BTreeSet<PartitionId>,
+        time: Duration,
+    ) -> Result<Option<Arc<str>>, ApiError> {
+        let request = TransactionRequest::Hold { id, partitions: partitions.clone(), time };
+        match self.ask_transaction_shard(&RequestContext::INTERNAL, shard, &request).await? {
+            TransactionAnswer::Held { unwritten } => Ok(unwritten),
+            _ => Err(unexpected_answer()),
+        }
+    }
+
+    /// Ends a hold. Returns whether the shard has decided no commit in its partitions since it began.
+    ///
+    /// # Errors
+    /// If the shard does not answer.
+    pub(crate) async fn release_commits(&self, shard: &TopicPartition, id: u64) -> Result<bool, ApiError> {
+        let request = TransactionRequest::Release { id };
+        match self.ask_transaction_shard(&RequestContext::INTERNAL, shard, &request).await? {
+            TransactionAnswer::Released { has_lasted } => Ok(has_lasted),
+            _ => Err(unexpected_answer()),
+        }
     }
 
     /// The open and ending transactions that this node coordinates, the oldest first.

@@ -3,10 +3,11 @@
 //! Transactions use the sharded coordinator (`crate::shards`), with transactional ids as keys, and the internal topic
 //! [`varve_controller::Topic::TRANSACTIONS`]. `state` is the state machine of a shard, and `shard` serves it on its leader.
 //! `coordinator` has the requests of producers, and `admin` those of operators. The module `markers` of this crate has the
-//! side of partitions and consumer groups.
+//! side of partitions and consumer groups. `holds` delays commits while a backup or a branch takes its cut.
 
 mod admin;
 mod coordinator;
+mod holds;
 mod request;
 mod shard;
 mod state;
@@ -17,5 +18,6 @@ pub use types::{
 };
 pub use varve_transactions::{NAME_BYTES_MAX, Protocol, TIMEOUT_MAX, TransactionState};
 
+pub(crate) use holds::HOLD_TIME_MAX;
 pub(crate) use request::TransactionRequest;
 pub(crate) use shard::{EndedCounters, MarkerWriter, TransactionContext, TransactionShard, time_between};

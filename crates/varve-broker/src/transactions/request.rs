@@ -1,5 +1,6 @@
 //! The requests that the leader of a shard serves, in the form in which nodes forward them to each other.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,6 +22,11 @@ pub(crate) enum TransactionRequest {
     /// Find the open or ending transactions of producers that contain these partitions. The answer is
     /// [`TransactionAnswer::Found`].
     Find { open: Vec<(ProducerId, PartitionId)> },
+    /// Delay the commits of transactions that contain any of these partitions, for at most `time`, and wait until the earlier
+    /// ones have their markers there. The id is random. The answer is [`TransactionAnswer::Held`].
+    Hold { id: u64, partitions: BTreeSet<PartitionId>, time: Duration },
+    /// End a hold. The answer is [`TransactionAnswer::Released`].
+    Release { id: u64 },
 }
 
 /// A request for one transactional id.
@@ -61,4 +67,12 @@ pub(crate) enum TransactionAnswer {
     Described(Vec<TransactionDescription<PartitionId>>),
     /// The producers and partitions that were found, with their transactional ids.
     Found(Vec<((ProducerId, PartitionId), Arc<str>)>),
+    /// A transactional id whose markers were not written in time, if there is one.
+    Held {
+        unwritten: Option<Arc<str>>,
+    },
+    /// Whether no commit in the partitions of the hold was decided since it began.
+    Released {
+        has_lasted: bool,
+    },
 }

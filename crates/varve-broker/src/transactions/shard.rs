@@ -1,7 +1,7 @@
 //! A shard of the transactions. The node that leads it is the coordinator of its transactional ids.
 //!
-//! The shard's log stores every decision. The leader keeps only two things in memory, which a new leader can do without:
-//! the deadlines of open transactions, and the partitions of ending ones that have their markers already.
+//! The shard's log stores every decision. The leader keeps only three things in memory, which a new leader can do without:
+//! the deadlines of open transactions, the partitions of ending ones that have their markers already, and holds.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
@@ -17,12 +17,13 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use varve_replica::Peers;
 use varve_transactions::{
     Caller, Command, IDLE_TIME_MAX, Operation, Producer, Protocol, Request, Response, TransactionError,
-    TransactionalId,
+    TransactionState, TransactionalId,
 };
 use varve_types::{
     ApiError, Marker, PartitionId, ProducerId, Reason, Term, Timestamp, TransactionNumber, TransactionOutcome,
 };
 
+use super::holds::{HOLD_TIME_MAX, Hold, Holds};
 use super::request::{IdRequest, TransactionAnswer, TransactionRequest};
 use super::state::{TransactionShardState, not_found, transaction_error};
 use super::types::{TransactionDescription, TransactionFilter};
@@ -37,6 +38,9 @@ const BUSY_WAIT: Duration = Duration::from_secs(1);
 
 /// How long [`IdRequest::WaitUntilWritten`] waits.
 const WRITTEN_WAIT: Duration = Duration::from_secs(5);
+
+/// How often a hold checks whether the markers of earlier commits are written.
+const HOLD_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
 /// How often timeouts are checked, and written markers are recorded, while a shard has transactions.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(500);
@@ -85,6 +89,7 @@ pub(crate) struct TransactionShard {
     log: ShardLog<TransactionShardState>,
     /// `None` while this node does not serve the shard.
     endings: Mutex<Option<Endings>>,
+    holds: Holds,
 }
 
 /// The ending transactions of a term. Dropping this stops their markers.
@@ -151,7 +156,7 @@ impl ShardService for TransactionShard {
 
 impl TransactionShard {
     pub(crate) fn new(context: TransactionContext, log: ShardLog<TransactionShardState>) -> Self {
-        Self { context, log, endings: Mutex::default() }
+        Self { context, log, endings: Mutex::default(), holds: Holds::default() }
     }
 
     fn endings(&self) -> MutexGuard<'_, Option<Endings>> {
@@ -183,7 +188,34 @@ impl TransactionShard {
                 };
                 Ok(TransactionAnswer::Found(open.into_iter().filter_map(find).collect()))
             }
+            TransactionRequest::Hold { id, partitions, time } => {
+                let deadline = Instant::now() + time.min(HOLD_TIME_MAX);
+                self.holds.begin(id, Hold { term, partitions: partitions.clone(), deadline }).await;
+                // Follows each commit that was proposed before, even if its request was cancelled.
+                let _ = self.log.propose(term, Command::NoOp).await?;
+                loop {
+                    let unwritten = self.unwritten_commit(&partitions);
+                    if unwritten.is_none() || Instant::now() >= deadline {
+                        return Ok(TransactionAnswer::Held { unwritten });
+                    }
+                    sleep(HOLD_CHECK_INTERVAL).await;
+                }
+            }
+            TransactionRequest::Release { id } => {
+                let has_lasted = self.holds.release(id, term);
+                // Proves that no other leader has decided anything meanwhile.
+                let _ = self.log.propose(term, Command::NoOp).await?;
+                Ok(TransactionAnswer::Released { has_lasted })
+            }
         }
+    }
+
+    /// A transactional id whose commit may lack its marker in one of these partitions.
+    fn unwritten_commit(&self, partitions: &BTreeSet<PartitionId>) -> Option<Arc<str>> {
+        let state = self.log.state();
+        let mut commits = state.active().filter(|(_, id)| id.state() == TransactionState::PrepareCommit);
+        let is_written = |ending: Ending| ending.remaining.borrow().is_disjoint(partitions);
+        commits.find(|(name, _)| !self.ending(name).is_some_and(is_written)).map(|(name, _)| Arc::clone(name))
     }
 
     async fn serve_id(
@@ -280,6 +312,15 @@ impl TransactionShard {
         term: Term,
         request: &Request,
     ) -> Result<Result<Response, TransactionError>, ApiError> {
+        let is_in = |partitions: &BTreeSet<PartitionId>| {
+            let state = self.log.state();
+            state.get(&request.name).is_some_and(|id| id.partitions().any(|id| partitions.contains(&id)))
+        };
+        // Aborts need no hold: a cut lacks an aborted transaction just like an open one.
+        let _proposing = match request.operation {
+            Operation::End { outcome: TransactionOutcome::Commit, .. } => Some(self.holds.admit(is_in).await),
+            _ => None,
+        };
         let result = self.log.propose(term, Command::Request(request.clone())).await?;
         let result = result.transpose().ok_or_else(unexpected_answer)?;
         if let Ok(Response { marker: Some(marker), .. }) = result {

@@ -5,13 +5,14 @@
 //! 1. The leader commits a change of the manifest only after a majority has synced its file. The change names the
 //!    membership in which they were counted, and has no effect in another one.
 //! 2. The voters only change after a majority of the new ones has all files.
-//! 3. A replica deletes segments and files only when it has the files that replace them.
+//! 3. A replica deletes segments and files only when it has the files that replace them, and no lease keeps them.
 //!
 //! A file in an object store counts as present on all members. The leader has read it back before it proposed it.
 
 use super::archive_budget::Priority;
 use super::commands::wait_durable;
 use super::group::{RaftGroup, running};
+use super::leases::Leases;
 use super::membership;
 use super::messages::{Request, Response};
 use super::state_machine::MaintenanceRequests;
@@ -22,7 +23,7 @@ use futures::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
-use tokio::sync::{RwLock, oneshot, watch};
+use tokio::sync::{RwLock, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 use varve_archive::{ArchivedLog, FileEntry, FileHasher, Manifest, ManifestChange};
 use varve_storage::{ArchiveError, Entry, LogId};
@@ -67,41 +68,10 @@ pub(crate) struct ArchiveWork {
     pub(crate) failed_move_end: Mutex<Option<Offset>>,
     /// Held by the one operation that may propose changes of the manifest.
     builder: tokio::sync::Mutex<()>,
-    pauses: watch::Sender<Pauses>,
-}
-
-/// The reasons for which background work must not change the manifest.
-#[derive(Debug, Default)]
-struct Pauses {
-    /// The number of [`Pause`]s that exist.
-    active: usize,
-    /// The time until which the dropped ones last.
-    until: Option<Instant>,
-}
-
-/// Keeps compaction and moves from changing the manifest, until some time after it is dropped. It only saves work: a
-/// backup or a branch notices if the manifest changes nevertheless, and begins again.
-pub(crate) struct Pause<'a> {
-    pauses: &'a watch::Sender<Pauses>,
-    lasts: Duration,
-}
-
-impl Drop for Pause<'_> {
-    fn drop(&mut self) {
-        self.pauses.send_modify(|pauses| {
-            pauses.active -= 1;
-            pauses.until = pauses.until.max(Some(Instant::now() + self.lasts));
-        });
-    }
+    pub(crate) leases: Leases,
 }
 
 impl ArchiveWork {
-    /// Interrupts the background work on the manifest.
-    pub(crate) fn pause(&self, lasts: Duration) -> Pause<'_> {
-        self.pauses.send_modify(|pauses| pauses.active += 1);
-        Pause { pauses: &self.pauses, lasts }
-    }
-
     /// Waits until no change of the manifest is being built or proposed here. None begins until the result is dropped.
     pub(crate) async fn wait_for_changes(&self) -> tokio::sync::MutexGuard<'_, ()> {
         let builder = self.builder.lock().await;
@@ -185,32 +155,18 @@ impl RaftGroup {
         if confirmed.is_ok() && self.leading() == Some(term) { Ok(term) } else { Err(not_leader()) }
     }
 
-    /// Runs work that changes the manifest, until a [`Pause`] interrupts it. Returns `None` if it cannot begin now.
+    /// Runs work that changes the manifest, as long as this replica leads. Returns `None` if it cannot begin now.
     pub(crate) async fn in_background<T, Work: Future<Output = Result<Option<T>, ArchiveWorkError>>>(
         self: &Arc<Self>,
         work: impl FnOnce(ManifestTurn) -> Work,
     ) -> Result<Option<T>, ArchiveWorkError> {
-        let mut pauses = self.archive_work.pauses.subscribe();
-        let is_paused = {
-            let pauses = pauses.borrow_and_update();
-            pauses.active > 0 || pauses.until > Some(Instant::now())
-        };
-        let Some(_builder) = self.archive_work.builder.try_lock().ok().filter(|_| !is_paused) else {
-            return Ok(None);
-        };
-        let run = async {
-            let Some(turn) = self.begin_manifest_changes().await? else { return Ok(None) };
-            let term = turn.term;
-            tokio::select! {
-                biased;
-                () = self.leadership_lost(term) => Err(ArchiveWorkError::Interrupted),
-                result = work(turn) => result,
-            }
-        };
+        let Ok(_builder) = self.archive_work.builder.try_lock() else { return Ok(None) };
+        let Some(turn) = self.begin_manifest_changes().await? else { return Ok(None) };
+        let term = turn.term;
         tokio::select! {
             biased;
-            _ = pauses.changed() => Err(ArchiveWorkError::Interrupted),
-            result = run => result,
+            () = self.leadership_lost(term) => Err(ArchiveWorkError::Interrupted),
+            result = work(turn) => result,
         }
     }
 
@@ -382,14 +338,17 @@ impl RaftGroup {
     async fn sync_archive(&self) -> bool {
         let mut failed = BTreeSet::new();
         loop {
-            if let Err(error) = self.delete_replaced().await {
-                tracing::warn!(partition = %self.id(), %error, "cannot delete replaced archive files");
-                return false;
-            }
+            let is_deleted = match self.delete_replaced().await {
+                Ok(is_deleted) => is_deleted,
+                Err(error) => {
+                    tracing::warn!(partition = %self.id(), %error, "cannot delete replaced archive files");
+                    return false;
+                }
+            };
             // The leader waits for the offered files.
             let mut wanted = self.offered_files().into_iter().chain(self.missing_files());
             let Some(file) = wanted.find(|file| !failed.contains(&file.name)) else {
-                return failed.is_empty();
+                return failed.is_empty() && is_deleted;
             };
             if !self.fetch_file(file).await {
                 failed.insert(file.name);
@@ -405,8 +364,9 @@ impl RaftGroup {
         offered
     }
 
-    /// Deletes the segments and files whose records this replica has in the files of the applied manifest.
-    async fn delete_replaced(&self) -> Result<(), ArchiveError> {
+    /// Deletes the segments and files whose records this replica has in the files of the applied manifest. Returns
+    /// false if a lease may have kept some. The next attempt then also notices if the lease has expired.
+    async fn delete_replaced(&self) -> Result<bool, ArchiveError> {
         let applied = self.applied.borrow().clone();
         let log = self.log();
         let archive = log.archive();
@@ -415,14 +375,20 @@ impl RaftGroup {
         let first_missing = local_files(&manifest, log.tail_start()).find(|file| !archive.has(file));
         let tail_start = first_missing.map_or(manifest.end(), |file| file.start);
         let lacks_directory = manifest.version() > 0 && !archive.exists();
+        let leased = self.archive_work.leases.oldest_kept();
+        let is_complete = leased.is_none();
+        // The files of later manifests stay too.
+        let older =
+            leased.filter(|(kept, start)| kept.version() <= manifest.version() && *start <= log_start);
+        let (kept, kept_start) = older.unwrap_or((manifest, log_start));
         let has_work =
-            lacks_directory || tail_start > log.tail_start() || archive.has_replaced(&manifest, log_start);
-        let Some(last) = applied.last.filter(|_| has_work) else { return Ok(()) };
+            lacks_directory || tail_start > log.tail_start() || archive.has_replaced(&kept, kept_start);
+        let Some(last) = applied.last.filter(|_| has_work) else { return Ok(is_complete) };
         // After a crash, the log must still contain the change that names the new files.
         wait_durable(log, last).await.map_err(|_| ArchiveError::Closed)?;
         let delete = move || {
             archive.create()?;
-            archive.remove_replaced(&manifest, log_start)
+            archive.remove_replaced(&kept, kept_start)
         };
         self.blocking.run(delete).await?;
         // The active segment may take long to be complete, and keeps its archived records on the disk until then.
@@ -432,7 +398,7 @@ impl RaftGroup {
         }
         log.set_tail_start(tail_start);
         self.maintenance.snapshot.notify_one();
-        Ok(())
+        Ok(is_complete)
     }
 
     /// Links a file from another partition on this node, or fetches it from any other member. Returns whether this

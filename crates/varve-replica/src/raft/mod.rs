@@ -5,7 +5,8 @@
 //!   log.
 //! - `read_index` makes reads linearizable.
 //! - `log_store` and `state_machine` implement openraft's storage traits.
-//! - `archive_files` replicates the files of the archive, within the `archive_budget` of the node.
+//! - `archive_files` replicates the files of the archive, within the `archive_budget` of the node. `leases` keeps
+//!   records for backups and branches.
 //! - `membership` changes the members and transfers leadership.
 //! - `peers`, `member_client`, `unanswered`, `messages`, `wire` and `network` are the communication between members.
 //! - `failure_detector` decides when another node has been silent for too long.
@@ -23,6 +24,7 @@ mod failure_detector;
 #[cfg(any(test, feature = "testing"))]
 pub(crate) mod fuzzing;
 mod group;
+mod leases;
 mod log_store;
 mod member_client;
 mod membership;
@@ -47,6 +49,7 @@ pub(crate) use commands::{CommandApplier, CommandSnapshot, Responses};
 pub(crate) use group::RaftGroup;
 pub(crate) use proposer::Proposer;
 
+pub use leases::{LEASE_TIME, LeaseOwner};
 #[cfg(any(test, feature = "testing"))]
 pub use memory_network::MemoryNetwork;
 pub use messages::{PeerError, PeerRequest, PeerResponse};

@@ -4,6 +4,7 @@ use crate::archive::POLICY;
 use crate::cluster::{Cluster, START_MS, retry, until};
 use crate::fixture::{produce, within};
 use crate::key_search::newest;
+use crate::transfer::{OWNER, back_up, branch_log};
 use std::sync::Arc;
 use std::time::Duration;
 use varve_env::ManualClock;
@@ -213,8 +214,8 @@ async fn a_conditional_append_sees_an_import() {
     let store = scenario.add_store();
     scenario.send_plain("a").await;
     let source = scenario.leader().await;
-    let mark = within(source.mark()).await.unwrap();
-    let file = within(source.back_up_tail(mark.id, Offset::new(0)..mark.end, &*store)).await.unwrap();
+    let mark = within(source.mark(OWNER)).await.unwrap();
+    let file = within(source.back_up_records(&mark, Offset::new(0)..mark.end, &*store)).await.unwrap();
     let log = ArchivedLog::new(Offset::new(0), mark.end, Offset::new(0), vec![file]).unwrap();
 
     let _source = scenario.0.replace_partition().await;
@@ -412,20 +413,57 @@ async fn a_backup_has_only_committed_records() {
     scenario.end(2, 1, Abort).await;
     scenario.send(1, 2, 3, "a").await;
     let leader = scenario.leader().await;
-    let mark = within(leader.mark()).await.unwrap();
-    assert_eq!((mark.end.get(), mark.high_watermark.get()), (6, 7));
+    let mark = within(leader.mark(OWNER)).await.unwrap();
+    assert_eq!((mark.stable_end.get(), mark.end.get()), (6, 7));
     let mut files = Vec::new();
     // The first file has no records.
-    for (start, end) in [(0, 2), (2, 6)] {
+    for (start, end) in [(0, 2), (2, 6), (6, 7)] {
         let end = Offset::new(end);
-        files.push(within(leader.back_up_tail(mark.id, Offset::new(start)..end, &*store)).await.unwrap());
-        assert!(within(leader.batch_id_before(mark.id, end)).await.unwrap().is_some());
+        files.push(within(leader.back_up_records(&mark, Offset::new(start)..end, &*store)).await.unwrap());
+        assert!(within(leader.batch_id_before(&mark, end)).await.unwrap().is_some());
     }
     let log = ArchivedLog::new(Offset::new(0), mark.end, Offset::new(0), files).unwrap();
 
     let _source = scenario.0.replace_partition().await;
     assert_eq!(within(scenario.leader().await.import(&log, None)).await.unwrap(), mark.end);
-    scenario.assert_reads(&[2], 6, 6).await;
+    scenario.assert_reads(&[2], 7, 7).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_copy_lacks_the_transactions_that_were_open_at_its_mark_wherever_their_records_move() {
+    for (is_moved, is_branch) in [(false, false), (false, true), (true, false), (true, true)] {
+        let mut scenario = Scenario::new().await;
+        let store = scenario.add_store();
+        scenario.send_plain("a").await;
+        scenario.send(1, 0, 1, "a").await;
+        scenario.send(2, 0, 1, "b").await;
+        scenario.send_plain("c").await;
+        scenario.end(2, 1, Commit).await;
+        scenario.send(1, 1, 1, "c").await;
+        scenario.send(3, 0, 1, "d").await;
+        let leader = scenario.leader().await;
+        let mark = within(leader.mark(OWNER)).await.unwrap();
+        scenario.end(1, 1, Commit).await;
+        scenario.end(3, 1, Abort).await;
+        scenario.send_plain("b").await;
+        if is_moved {
+            let policy = PlacePolicy::Remote { local_ms: None, local_bytes: Some(0), segment_ms: 0 };
+            retry("all records are in the store", async || {
+                within(leader.move_file(&policy)).await.unwrap();
+                (leader.status().archive.end.get() == 10).then_some(())
+            })
+            .await;
+        }
+        let log = match is_branch {
+            true => branch_log(&leader, &mark, None).await,
+            false => back_up(&leader, within(leader.marked_log(&mark)).await.unwrap(), &*store, 100).await,
+        };
+        scenario.assert_reads(&[0, 1, 2, 3, 5, 9], 10, 10).await;
+
+        let _source = scenario.0.replace_partition().await;
+        within(scenario.leader().await.import(&log, None)).await.unwrap();
+        scenario.assert_reads(&[0, 2, 3], 7, 7).await;
+    }
 }
 
 #[tokio::test(start_paused = true)]

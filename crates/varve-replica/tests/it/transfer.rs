@@ -11,14 +11,14 @@ use varve_env::ManualClock;
 use varve_env::disk::{Disk, FaultyDisk};
 use varve_env::store::{MemoryStores, ObjectStore, StoreFaults, StoreUrl, Stores};
 use varve_replica::{
-    ArchiveWorkError, ArchivedLog, FileStores, Isolation, Newest, Partition, PlacePolicy, ReadError, Start,
+    ArchiveWorkError, ArchivedLog, FileStores, Isolation, LEASE_TIME, LeaseOwner, Mark, MarkedLog, Newest,
+    Partition, PlacePolicy, ReadError, Start,
 };
 use varve_storage::BoundedRead;
 use varve_types::{Limits, NodeId, Offset, Timestamp};
 
 const ALL_REMOTE: PlacePolicy = PlacePolicy::Remote { local_ms: None, local_bytes: Some(0), segment_ms: 0 };
-/// How long the preparation of a branch pauses the moves of its source.
-const BRANCH_PAUSE_MS: u64 = 60_000;
+pub(crate) const OWNER: LeaseOwner = LeaseOwner(1);
 
 /// The cluster's store, and that of its backups.
 struct Buckets {
@@ -47,21 +47,45 @@ impl Buckets {
 
     /// Copies all records to the backup store. The tail becomes one file for each `file_records`.
     async fn back_up(&self, leader: &Partition, file_records: u64) -> ArchivedLog {
-        let mark = within(leader.mark()).await.unwrap();
-        let mut files = Vec::new();
-        for file in mark.log.files() {
-            files.push(within(leader.back_up_file(mark.id, file, &*self.backup)).await.unwrap());
-        }
-        let mut next = mark.log.end().max(mark.log.log_start());
-        while next < mark.end {
-            let batch_start = Offset::new(next.get() - next.get() % BATCH_RECORDS);
-            let offsets = next..mark.end.min(batch_start + file_records);
-            let file = within(leader.back_up_tail(mark.id, offsets, &*self.backup)).await.unwrap();
-            next = file.end;
-            files.push(file);
-        }
-        ArchivedLog::new(mark.log.log_start(), mark.end, mark.log.clean_end(), files).unwrap()
+        let mark = within(leader.mark(OWNER)).await.unwrap();
+        let marked = within(leader.marked_log(&mark)).await.unwrap();
+        back_up(leader, marked, &*self.backup, file_records).await
     }
+}
+
+/// Copies marked records to a store, and releases their lease. A new file has at most `file_records`.
+pub(crate) async fn back_up(
+    leader: &Partition,
+    marked: MarkedLog,
+    store: &dyn ObjectStore,
+    file_records: u64,
+) -> ArchivedLog {
+    let MarkedLog { mark, log, end, .. } = marked;
+    let mut files = Vec::new();
+    for file in log.files() {
+        files.push(within(leader.back_up_file(&mark, file, store)).await.unwrap());
+    }
+    let mut next = log.end();
+    while next < end {
+        let batch_start = Offset::new(next.get() - next.get() % BATCH_RECORDS);
+        let offsets = next..end.min(batch_start + file_records);
+        let file = within(leader.back_up_records(&mark, offsets, store)).await.unwrap();
+        next = file.end;
+        files.push(file);
+    }
+    leader.release_lease(mark.owner);
+    ArchivedLog::new(log.log_start(), end, log.clean_end(), files).unwrap()
+}
+
+/// The log for a branch with the records of a mark.
+pub(crate) async fn branch_log(leader: &Partition, mark: &Mark, until: Option<Timestamp>) -> ArchivedLog {
+    let step = async || within(leader.archive_step(mark, until)).await.unwrap();
+    let MarkedLog { mark, log, end, .. } = retry("the tail is archived", step).await;
+    let mut files = log.files().to_vec();
+    if log.end() < end {
+        files.push(within(leader.build_for_branch(&mark, log.end()..end)).await.unwrap());
+    }
+    ArchivedLog::new(log.log_start(), end, log.clean_end(), files).unwrap()
 }
 
 impl Scenario {
@@ -93,9 +117,9 @@ impl Scenario {
     /// The log for a branch.
     async fn archive(&self, until: Option<Timestamp>) -> ArchivedLog {
         let leader = self.leader().await;
-        let mut end = None;
-        retry("the tail is archived", async || within(leader.archive_step(until, &mut end)).await.unwrap())
-            .await
+        let log = branch_log(&leader, &within(leader.mark(OWNER)).await.unwrap(), until).await;
+        leader.release_lease(OWNER);
+        log
     }
 
     /// Imports a log whose records, with those that it lacks, are `model`.
@@ -161,8 +185,6 @@ async fn records_move_to_the_store_and_back_under_changing_leaders() {
     scenario.write(BATCHES / 2).await;
     scenario.archive(None).await;
     scenario.write(BATCHES / 2).await;
-    assert_eq!(within(scenario.leader().await.move_file(&ALL_REMOTE)).await.unwrap(), None);
-    scenario.pass_time(BRANCH_PAUSE_MS).await;
     let follower = scenario.cluster.partition(scenario.followers(scenario.cluster.leader().await)[0]);
     assert_eq!(within(follower.move_file(&ALL_REMOTE)).await.unwrap(), None);
 
@@ -362,32 +384,100 @@ async fn a_branch_shares_the_files_of_its_source_and_outlives_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_mark_pauses_compaction_and_ends_with_its_leader() {
+async fn a_lease_keeps_the_marked_records_while_compaction_and_moves_continue() {
     let buckets = Buckets::new();
-    let mut scenario = Scenario::compacted().await;
-    let mut expected = scenario.newest();
-    let archive_end = scenario.end();
-    scenario.write(2).await;
-    expected.extend(from_offset(&scenario.model, archive_end));
+    let mut scenario = buckets.scenario().await;
+    scenario.write(BATCHES).await;
+    let expected = scenario.newest();
+    let marked_model = scenario.model.clone();
     let leader = scenario.leader().await;
-    let mark = within(leader.mark()).await.unwrap();
-    let last_batch = within(leader.batch_id_before(mark.id, mark.end)).await.unwrap().unwrap();
+    let mark = within(leader.mark(OWNER)).await.unwrap();
+    scenario.write(BATCHES).await;
+    let (_, pass) = scenario.begin_pass().await;
+    within(pass).await.unwrap().unwrap().unwrap();
+    assert_eq!(leader.status().archive.clean_end, mark.end);
+
+    let marked = within(leader.marked_log(&mark)).await.unwrap();
+    assert!(marked.log.files().iter().all(|file| file.is_local()));
+    scenario.move_all(&ALL_REMOTE).await;
+    assert_eq!(leader.status().archive.size_bytes, 0);
+    // The lease keeps the local files, so the backup does not need the cluster's store.
+    for object in buckets.stores.objects(&buckets.remote) {
+        buckets.stores.remove(&buckets.remote, &object.key);
+    }
+    let log = back_up(&leader, marked, &*buckets.backup, BATCH_RECORDS).await;
+    scenario.wait_until_disks_are_empty().await;
+
+    let mut restored = buckets.scenario().await;
+    restored.import(&log, None, &marked_model).await;
+    restored.assert_all_read(&expected).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_branch_does_not_interrupt_compaction() {
+    let mut scenario = Scenario::compacted().await;
+    scenario.write(BATCHES).await;
+    let leader = scenario.leader().await;
+    scenario.cluster.nodes.values().for_each(|node| node.peers.set_archive_rate(100_000));
+    let (_, pass) = scenario.begin_pass().await;
+    until("the pass has begun", || leader.status().archive.pass_progress).await;
+    scenario.archive(None).await;
+    within(pass).await.unwrap().unwrap().unwrap();
+
+    scenario.write(BATCHES).await;
+    scenario.archive(None).await;
+    let (_, pass) = scenario.begin_pass().await;
+    within(pass).await.unwrap().unwrap().unwrap();
+    assert_eq!(leader.status().archive.clean_end, scenario.end());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lease_lasts_while_it_is_renewed_and_then_expires() {
+    let mut scenario = Scenario::compacted().await;
+    let leader = scenario.leader().await;
+    let mark = within(leader.mark(OWNER)).await.unwrap();
+    within(leader.marked_log(&mark)).await.unwrap();
+    scenario.write(BATCHES).await;
+    let lease_ms = u64::try_from(LEASE_TIME.as_millis()).unwrap();
+    for _ in 0..3 {
+        scenario.pass_time(lease_ms / 2).await;
+        within(leader.renew_lease(&mark)).await.unwrap();
+    }
     let (_, pass) = scenario.begin_pass().await;
     assert_eq!(within(pass).await.unwrap().unwrap(), None);
 
-    let mut restored = buckets.scenario().await;
-    restored.import(&buckets.back_up(&leader, BATCH_RECORDS).await, None, &scenario.model).await;
-    restored.assert_all_read(&expected).await;
+    scenario.pass_time(lease_ms).await;
+    // This also checks that the replaced files are deleted.
+    scenario.compact_all().await;
+    let lost = within(leader.renew_lease(&mark)).await;
+    assert!(matches!(lost, Err(ArchiveWorkError::MarkLost)), "{lost:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_leader_continues_a_mark_unless_it_has_compacted_beyond_it() {
+    let buckets = Buckets::new();
+    let mut scenario = Scenario::compacted().await;
+    let archive_end = scenario.end();
+    scenario.write(2).await;
+    let leader = scenario.leader().await;
+    let mark = within(leader.mark(OWNER)).await.unwrap();
+    let late = within(leader.mark(LeaseOwner(2))).await.unwrap();
+    let last_batch = within(leader.batch_id_before(&mark, mark.end)).await.unwrap().unwrap();
+    scenario.write(BATCHES).await;
 
     scenario.change_leader().await;
     let leader = scenario.leader().await;
-    let outdated = within(leader.back_up_tail(mark.id, archive_end..mark.end, &*buckets.backup)).await;
-    assert!(matches!(outdated, Err(ArchiveWorkError::Interrupted)), "{outdated:?}");
-    // The next backup can continue where this one has ended.
-    let next = within(leader.mark()).await.unwrap();
-    assert_eq!(within(leader.batch_id_before(next.id, mark.end)).await.unwrap(), Some(last_batch));
-    // The pause ends by itself.
+    let unleased = within(leader.back_up_records(&mark, archive_end..mark.end, &*buckets.backup)).await;
+    assert!(matches!(unleased, Err(ArchiveWorkError::Interrupted)), "{unleased:?}");
+    assert_eq!(within(leader.marked_log(&mark)).await.unwrap().end, mark.end);
+    assert_eq!(within(leader.batch_id_before(&mark, mark.end)).await.unwrap(), Some(last_batch));
+
+    leader.release_lease(OWNER);
     scenario.compact_all().await;
+    // The next leader has not run that pass itself.
+    scenario.change_leader().await;
+    let lost = within(scenario.leader().await.archive_step(&late, None)).await;
+    assert!(matches!(lost, Err(ArchiveWorkError::MarkLost)), "{lost:?}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -401,7 +491,6 @@ async fn the_small_files_of_branches_are_merged_and_keep_no_trimmed_values() {
         scenario.archive(None).await;
     }
     assert_eq!(scenario.leader().await.status().archive.files, 12);
-    scenario.pass_time(BRANCH_PAUSE_MS).await;
     scenario.assert_disks_keep_only(&from_offset(&scenario.model, start), false).await;
     assert!(scenario.leader().await.status().archive.files <= 2);
 }

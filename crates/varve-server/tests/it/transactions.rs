@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use varve_api::v1;
 use varve_api::v1::transaction_service_client::TransactionServiceClient;
-use varve_client::admin::{TopicOptions, TransactionState};
+use varve_client::admin::{BranchOptions, TopicOptions, TransactionState};
 use varve_client::{
     Client, GroupConsumer, ProducerRecord, Transaction, TransactionError, TransactionalProducer,
 };
@@ -93,6 +93,40 @@ async fn only_committed_transactions_are_visible() {
     for topic in [INPUT, OUTPUT] {
         assert_eq!(read(&client, topic).await, ["1 committed", "2 committed", "3 committed"]);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn branch_has_the_records_behind_an_open_transaction_on_any_leader() {
+    let cluster = TestCluster::start(3).await;
+    let client = client(&cluster).await;
+    let options = TopicOptions::new().partitions(3).replication_factor(3);
+    within(client.admin().create_topic(INPUT, options)).await.unwrap();
+    let mut slow = producer(&client).await;
+    let mut transaction = within(slow.begin()).await.unwrap();
+    for partition in 0..3 {
+        within(transaction.send(INPUT, ProducerRecord::new("open").partition(partition))).await.unwrap();
+    }
+    until(async || {
+        let topic = retry(async || client.admin().describe_topic(INPUT).await).await;
+        (topic.partitions.iter().all(|partition| partition.high_watermark == Some(1.into())), topic)
+    })
+    .await;
+    let mut fast = within(client.transactional_producer("fast").build()).await.unwrap();
+    let behind = fast.run(async |transaction| {
+        for partition in 0..3 {
+            transaction.send(INPUT, ProducerRecord::new("behind").partition(partition)).await?;
+        }
+        Ok(())
+    });
+    within(behind).await.unwrap();
+
+    retry(async || match client.admin().branch_topic(INPUT, OUTPUT, BranchOptions::new()).await {
+        Err(error) if error.reason() != Some(Reason::TopicExists) => Err(error),
+        _ => Ok(()),
+    })
+    .await;
+    within(transaction.commit()).await.unwrap();
+    assert_eq!(read(&client, OUTPUT).await, ["behind"; 3]);
 }
 
 async fn join(client: &Client) -> GroupConsumer {
