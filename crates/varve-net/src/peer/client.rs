@@ -20,8 +20,8 @@ use tokio::time::{Instant, Interval, MissedTickBehavior};
 use varve_env::net::{BoxStream, Network};
 use varve_env::{Entropy, ReportedError};
 
-/// Limit of queued bytes for one connection, beyond which callers wait. On the lanes [`PeerLane::Produce`],
-/// [`PeerLane::Fetch`] and [`PeerLane::Other`] a request counts until it is answered.
+/// Limit of queued bytes for one connection, beyond which callers wait. On the lanes with probes, a request counts until
+/// it is answered.
 const PEER_QUEUE_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// Timeout of a new connection, including the handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -32,7 +32,7 @@ const BACKOFF_MAX: Duration = Duration::from_secs(1);
 /// their later requests are not sent before the wait has ended.
 const LAST_ANSWERS_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often the other node has to answer a probe on an idle connection. If its machine has died, the next request
-/// would be lost. Connections for snapshots are closed instead.
+/// would be lost.
 const IDLE_PROBE_INTERVAL: Duration = Duration::from_secs(60);
 const READ_AHEAD_BYTES: usize = 64 * 1024;
 
@@ -157,8 +157,8 @@ enum Ended {
     Expired,
 }
 
-/// The answer to a queued request. If it is dropped, a Raft message that was not sent yet is cancelled, but a forwarded
-/// client request is still sent.
+/// The answer to a queued request. If it is dropped, a request of [`PeerLane::Control`] or [`PeerLane::Data`] that was not
+/// sent yet is cancelled. Any other is still sent.
 #[derive(Debug)]
 pub struct PeerAnswer {
     node: u64,
@@ -400,8 +400,8 @@ impl Worker {
     }
 }
 
-/// Writes requests, and sends probes while it waits for answers, or while the connection is idle. Closes an idle
-/// connection for snapshots. When the connection `expires`, waits for the last answers.
+/// Writes requests, and sends probes while it waits for answers, or while the connection is idle. When the connection
+/// `expires`, waits for the last answers.
 async fn write_requests(
     mut stream: WriteHalf<BoxStream>,
     worker: &Worker,
@@ -440,10 +440,6 @@ async fn write_requests(
                 _ = probes.tick() => {
                     let is_waiting = !in_flight.lock().is_empty();
                     if !is_waiting && last_sent.elapsed() >= IDLE_PROBE_INTERVAL {
-                        if lane == PeerLane::Snapshot {
-                            // Snapshots are rare, and a dead node would be noticed only minutes later.
-                            return Ok(Ended::Expired);
-                        }
                         last_sent = Instant::now();
                         // Without an answer, the connection fails.
                         let (answer, _) = oneshot::channel();
@@ -540,10 +536,8 @@ fn silence_timeout(lane: PeerLane) -> Duration {
     match lane {
         // Longer than a peer waits for a blocked group before it answers with an error.
         PeerLane::Control => Duration::from_secs(7),
-        // A peer with a slow disk answers late.
-        PeerLane::Data => Duration::from_secs(10),
-        // A snapshot is large, and is installed before it is answered.
-        PeerLane::Snapshot => Duration::from_secs(90),
+        // A peer with a slow disk answers entries late. Decoding a large snapshot delays the probes after it.
+        PeerLane::Data | PeerLane::Snapshot => Duration::from_secs(10),
         // Probes are answered immediately.
         PeerLane::Produce | PeerLane::Fetch | PeerLane::Other => Duration::from_secs(4),
     }

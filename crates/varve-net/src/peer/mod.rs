@@ -33,7 +33,7 @@ pub enum PeerLane {
     Control = 1,
     /// Entries of Raft logs.
     Data = 2,
-    /// Snapshots, which are rare and large.
+    /// Snapshots and archive files, which are large.
     Snapshot = 3,
     /// Batches for partitions that the other node leads.
     Produce = 4,
@@ -68,9 +68,9 @@ impl PeerLane {
         matches!(self, Self::Data | Self::Produce)
     }
 
-    /// Whether the requester sends probes while it waits. An answer may take as long as the client's timeout, so
-    /// only probes show whether the other node is alive.
+    /// Whether the requester sends probes while it waits. An answer may take as long as the client's timeout, or as the
+    /// installation of a snapshot, so only probes show whether the connection is alive.
     fn is_probed(self) -> bool {
-        matches!(self, Self::Produce | Self::Fetch | Self::Other)
+        !matches!(self, Self::Control | Self::Data)
     }
 }

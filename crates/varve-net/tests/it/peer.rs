@@ -204,6 +204,23 @@ async fn the_produce_lane_waits_for_a_slow_node_but_not_for_a_dead_one() {
     assert!(error.may_have_arrived && since.elapsed() < Duration::from_secs(10), "{error}");
 }
 
+/// A follower that needs a snapshot or an archive file remains behind as long as the leader uses a dead connection.
+#[tokio::test(start_paused = true)]
+async fn the_snapshot_lane_waits_for_a_slow_node_but_not_for_a_dead_one() {
+    let snapshot = || Bytes::from_static(b"snapshot").into();
+    let slow = client_in_memory(Some(Duration::from_secs(60)));
+    slow.call(2, PeerLane::Snapshot, snapshot()).await.unwrap();
+
+    // After the first answer, nothing answers on the same connection.
+    let dead = client_in_memory(None);
+    dead.call(2, PeerLane::Snapshot, snapshot()).await.unwrap();
+    // Simulated time.
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    let since = tokio::time::Instant::now();
+    let error = dead.call(2, PeerLane::Snapshot, snapshot()).await.unwrap_err();
+    assert!(since.elapsed() < Duration::from_secs(15), "{error} after {:?}", since.elapsed());
+}
+
 /// Its machine has died without closing them.
 #[tokio::test(start_paused = true)]
 async fn idle_connections_to_a_dead_node_are_replaced() {
