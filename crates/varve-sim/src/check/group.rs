@@ -66,7 +66,7 @@ pub enum GroupViolation {
 }
 
 /// Checks the owners of a partition, in the order in which they received it. `log[n]` is the final value at offset
-/// `n`, or `None` if compaction has removed the record. Assumes that members commit only processed records, and never an
+/// `n`, or `None` if compaction has removed the record. It must be read after the last owner has ended. Assumes that members commit only processed records, and never an
 /// older offset.
 #[must_use]
 pub fn check_group(owners: &[Ownership], log: &[Option<u64>]) -> Vec<GroupViolation> {

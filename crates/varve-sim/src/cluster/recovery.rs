@@ -98,14 +98,17 @@ pub(super) async fn recover(load: Load, stage: Stage, logs: Logs) -> turmoil::Re
     for partition in load.plan.partitions() {
         stage.set(format!("append records to {partition:?}"));
         probe(&load, &client, partition).await;
+        load.stop_reading(partition, load.journal.acknowledged_end(partition).get());
+    }
+    // The group may only skip what the final logs lack, and compaction continues to remove records.
+    stage.set("finish the consumer group");
+    while !load.is_group_done() {
+        tokio::time::sleep(CHECK_INTERVAL).await;
     }
     for partition in load.plan.partitions() {
         stage.set(format!("read the replicas of {partition:?}"));
         match read_replicas(&load, &client, &stage, partition).await {
-            Ok(log) => {
-                load.stop_reading(partition, log.len() as u64);
-                logs.borrow_mut().insert(partition, log);
-            }
+            Ok(log) => drop(logs.borrow_mut().insert(partition, log)),
             Err(error) => {
                 load.journal.report_violation(format!("cannot read {partition:?}: {}", chain(&error)))
             }

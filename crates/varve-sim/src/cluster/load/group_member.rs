@@ -45,6 +45,7 @@ pub(super) async fn run(load: Load, client: Client, entropy: SeededEntropy) {
         }
     }
     load.journal.note("a member of the group is done");
+    load.members_done.update(|done| done + 1);
 }
 
 struct Member {

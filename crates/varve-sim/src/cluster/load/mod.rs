@@ -52,6 +52,8 @@ pub(super) struct Load {
     is_over: Rc<Cell<bool>>,
     /// The number of tasks that append, or make copies.
     appending: Rc<Cell<usize>>,
+    /// The number of members of the consumer group that are done.
+    members_done: Rc<Cell<usize>>,
     /// The final ends of the partitions, where consumers stop.
     ends: Rc<RefCell<BTreeMap<TopicPartition, u64>>>,
     copies: Rc<RefCell<backup_operator::Copies>>,
@@ -73,6 +75,7 @@ impl Load {
             stores,
             is_over: Rc::default(),
             appending: Rc::default(),
+            members_done: Rc::default(),
             ends: Rc::default(),
             copies: Rc::default(),
         }
@@ -86,6 +89,11 @@ impl Load {
     /// The number of tasks that still wait for an append.
     pub(super) fn appending(&self) -> usize {
         self.appending.get()
+    }
+
+    /// Whether the consumer group has processed all records, and reads no more.
+    pub(super) fn is_group_done(&self) -> bool {
+        self.members_done.get() == CLIENT_HOSTS.len()
     }
 
     /// Sets the final end of a partition, so that its consumers stop there.
