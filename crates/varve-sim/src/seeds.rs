@@ -16,6 +16,8 @@ use varve_sim::cluster::{self, Options, Progress, Report, Totals};
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Exit code of a process after a panic.
 const PANICKED: i32 = 101;
+/// This many seeds must reach each feature, limit and fault. Otherwise the simulation has stopped to test it.
+const SEEDS_FOR_COVERAGE: u64 = 16;
 /// Limit of output lines shown for a failed process.
 const LINES_SHOWN: usize = 12;
 
@@ -98,7 +100,7 @@ struct Summary {
     failed: Vec<u64>,
 }
 
-/// Runs seeds in parallel, each in its own process. Returns whether all guarantees hold.
+/// Runs seeds in parallel, each in its own process. Returns whether all guarantees hold, and nothing was left out.
 pub(crate) fn run_all(args: &Args) -> bool {
     let began = Instant::now();
     let next = AtomicU64::new(args.start);
@@ -123,7 +125,11 @@ pub(crate) fn run_all(args: &Args) -> bool {
     let mut sum = sum.into_inner().unwrap_or_else(PoisonError::into_inner);
     sum.failed.sort_unstable();
     print_summary(args, &sum, began.elapsed());
-    sum.failed.is_empty()
+    let unreached: Vec<_> = sum.totals.unreached().map(|counter| counter.to_string()).collect();
+    if !unreached.is_empty() {
+        println!("never reached: {}", unreached.join(", "));
+    }
+    sum.failed.is_empty() && (unreached.is_empty() || args.seeds < SEEDS_FOR_COVERAGE)
 }
 
 impl Summary {

@@ -90,6 +90,12 @@ impl MemoryStores {
         objects.collect()
     }
 
+    /// The content of an object, without any faults.
+    #[must_use]
+    pub fn contents(&self, url: &StoreUrl, key: &str) -> Option<Bytes> {
+        self.state().objects.get(&full_name(url, key)).map(|(body, _)| body.clone())
+    }
+
     /// Flips a random bit of an object, if it exists.
     pub fn corrupt(&self, url: &StoreUrl, key: &str) {
         if let Some((body, _)) = self.state().objects.get_mut(&full_name(url, key)) {

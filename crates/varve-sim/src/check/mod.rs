@@ -15,11 +15,13 @@
 //! [`check_group`] does the same for a consumer group: from what its members read and committed.
 //!
 //! [`check_transactions`] checks transactions across partitions, with their readers and a job that copies records.
+//! [`check_cut`] checks them in a restored backup or a branch.
 //!
 //! This module must not depend on the system under test. Start reading at [`check`].
 
 mod compaction;
 mod copy;
+mod cut;
 mod group;
 mod history;
 mod log;
@@ -28,6 +30,7 @@ mod violation;
 
 pub use compaction::{Deletions, Update, check_compacted, check_compacted_copy};
 pub use copy::check_copy;
+pub use cut::{CutViolation, PartitionCopy, check_cut};
 pub use group::{Commit, GroupViolation, Ownership, check_group};
 pub use history::{Event, Outcome, Request};
 pub use log::check;

@@ -3,7 +3,7 @@
 
 use super::host::NodeState;
 use super::plan::{Plan, name_of};
-use super::report::Totals;
+use super::report::Counter;
 use super::world::World;
 use std::collections::BTreeMap;
 use std::io;
@@ -35,6 +35,9 @@ const STORE_MS_MAX: u64 = 2_000;
 /// Maximum duration of a call to a healthy store, and to a slow one.
 const STORE_DELAY_MAX: Duration = Duration::from_millis(20);
 const SLOW_STORE_DELAY_MAX: Duration = Duration::from_millis(500);
+/// Minimum and maximum time for which a node lacks its mount, in milliseconds.
+const MOUNT_MS_MIN: u64 = 2_000;
+const MOUNT_MS_MAX: u64 = 6_000;
 /// The probability that a fault of the stores affects a call.
 const STORE_FAULT_PROBABILITY: f64 = 0.2;
 
@@ -55,6 +58,9 @@ enum ScheduledEvent {
     Renew,
     /// The stores get another fault, or none.
     ChangeStores,
+    /// A node begins to see empty stores of its own.
+    LoseMount,
+    RestoreMount(usize),
     /// A random fault occurs.
     InjectFault,
 }
@@ -65,20 +71,12 @@ pub(super) struct FaultInjector {
     schedule: BTreeMap<(u64, u64), ScheduledEvent>,
     sequence: u64,
     has_network_fault: bool,
-    /// The numbers of faults by type.
-    pub(super) counts: Totals,
 }
 
 impl FaultInjector {
     pub(super) fn new(seed: u64) -> Self {
         let entropy = SeededEntropy::new(seed ^ 0x7472_6F75_626C_6500);
-        Self {
-            entropy,
-            schedule: BTreeMap::new(),
-            sequence: 0,
-            has_network_fault: false,
-            counts: Totals::default(),
-        }
+        Self { entropy, schedule: BTreeMap::new(), sequence: 0, has_network_fault: false }
     }
 
     /// Injects faults for the planned duration.
@@ -94,6 +92,9 @@ impl FaultInjector {
         if plan.backs_up || plan.has_remote_storage() {
             self.change_stores(world);
         }
+        if plan.loses_mounts {
+            self.schedule_within(world, MOUNT_MS_MAX, ScheduledEvent::LoseMount);
+        }
         while world.now_ms() < until_ms {
             self.step(world, plan);
         }
@@ -104,18 +105,19 @@ impl FaultInjector {
         world.journal.note("all faults are removed");
         self.schedule.clear();
         self.heal_network(world);
-        world.stores.memory.set_faults(StoreFaults::default());
+        world.stores.set_faults(StoreFaults::default());
         for number in world.numbers() {
             let host = world.host(number).clone();
             host.disk_latency.set_slow(None);
             host.clock.set_skew(0);
+            host.mount.set_lost(false);
             if host.has_disk_fault.get() {
                 world.crash(number, CrashMode::SyncedOnly, false);
-                self.counts.power_cuts += 1;
+                world.journal.count(Counter::PowerCuts);
             }
             if host.is_stopping.get() {
                 world.crash(number, CrashMode::ProcessOnly, false);
-                self.counts.crashes += 1;
+                world.journal.count(Counter::Kills);
             }
             host.disk.borrow().set_free_bytes(None);
             if !world.host(number).is_up() {
@@ -175,6 +177,12 @@ impl FaultInjector {
             ScheduledEvent::Join => world.add(),
             ScheduledEvent::Renew => self.renew(world),
             ScheduledEvent::ChangeStores => self.change_stores(world),
+            ScheduledEvent::LoseMount => self.lose_mount(world),
+            ScheduledEvent::RestoreMount(number) => {
+                world.journal.note(&format!("{} has its mount again", name_of(number)));
+                world.host(number).mount.set_lost(false);
+                self.schedule_within(world, MOUNT_MS_MAX, ScheduledEvent::LoseMount);
+            }
             ScheduledEvent::HealNetwork => self.heal_network(world),
             ScheduledEvent::EndSlowDisk(number) => world.host(number).disk_latency.set_slow(None),
             ScheduledEvent::EndFullDisk(number) => world.host(number).disk.borrow().set_free_bytes(None),
@@ -212,8 +220,8 @@ impl FaultInjector {
     /// Crashes a node, and schedules its restart.
     fn crash(&mut self, world: &mut World, number: usize, mode: CrashMode) {
         match mode {
-            CrashMode::ProcessOnly => self.counts.crashes += 1,
-            CrashMode::SyncedOnly | CrashMode::Torn => self.counts.power_cuts += 1,
+            CrashMode::ProcessOnly => world.journal.count(Counter::Kills),
+            CrashMode::SyncedOnly | CrashMode::Torn => world.journal.count(Counter::PowerCuts),
         }
         let silent = mode != CrashMode::ProcessOnly && !self.has_network_fault && self.entropy.below(2) == 0;
         world.crash(number, mode, silent);
@@ -247,7 +255,7 @@ impl FaultInjector {
         let host = world.host(number).clone();
         if host.state() == NodeState::Running && !host.is_stopping.get() {
             world.journal.note(&format!("{} is stopped", host.name));
-            self.counts.stops += 1;
+            world.journal.count(Counter::Stops);
             host.stop_node();
         }
     }
@@ -259,7 +267,7 @@ impl FaultInjector {
             return;
         }
         world.journal.note(&format!("a sync of {} will fail", host.name));
-        self.counts.failed_syncs += 1;
+        world.journal.count(Counter::FailedSyncs);
         host.disk.borrow().fail_nth(OpKind::Sync, self.entropy.below(20), io::ErrorKind::Other);
         host.has_disk_fault.set(true);
         // Removes the fault if the node does not sync a file meanwhile.
@@ -284,7 +292,7 @@ impl FaultInjector {
         }
         let names: Vec<_> = some.iter().map(|number| name_of(*number)).collect();
         world.gossip.partition(&names.iter().map(String::as_str).collect::<Vec<_>>());
-        self.counts.partitions += 1;
+        world.journal.count(Counter::NetworkPartitions);
         self.schedule_network_recovery(world);
     }
 
@@ -297,7 +305,7 @@ impl FaultInjector {
         }
         world.host(number).disk_latency.set_slow(Some(SLOW_DISK_MS_MAX));
         self.schedule_within(world, NETWORK_MS_MAX, ScheduledEvent::EndSlowDisk(number));
-        self.counts.holds += 1;
+        world.journal.count(Counter::PausedNodes);
         self.schedule_network_recovery(world);
     }
 
@@ -307,7 +315,7 @@ impl FaultInjector {
         for (one, other) in world.pairs() {
             world.sim.set_link_max_message_latency(one, other, Duration::from_millis(slow_ms));
         }
-        self.counts.other_faults += 1;
+        world.journal.count(Counter::OtherFaults);
         self.schedule_network_recovery(world);
     }
 
@@ -334,7 +342,7 @@ impl FaultInjector {
     fn slow_disk(&mut self, world: &mut World, number: usize) {
         world.journal.note(&format!("the disk of {} is slow", name_of(number)));
         world.host(number).disk_latency.set_slow(Some(SLOW_DISK_MS_MAX));
-        self.counts.other_faults += 1;
+        world.journal.count(Counter::OtherFaults);
         self.schedule_within(world, NETWORK_MS_MAX, ScheduledEvent::EndSlowDisk(number));
     }
 
@@ -343,7 +351,7 @@ impl FaultInjector {
         let skew_ms = skew_ms - i64::try_from(SKEW_MS_MAX).unwrap_or(0);
         world.journal.note(&format!("the wall clock of {} is {skew_ms} ms off", name_of(number)));
         world.host(number).clock.set_skew(skew_ms);
-        self.counts.other_faults += 1;
+        world.journal.count(Counter::OtherFaults);
     }
 
     fn fill_disk(&mut self, world: &mut World, number: usize) {
@@ -351,13 +359,13 @@ impl FaultInjector {
         // The node rejects new batches at once, and those of other leaders soon. It can still write its own files.
         let free_bytes = varve_storage::StorageConfig::default().reserve_bytes / 2 + 256 * 1024;
         world.host(number).disk.borrow().set_free_bytes(Some(free_bytes));
-        self.counts.other_faults += 1;
+        world.journal.count(Counter::OtherFaults);
         self.schedule_within(world, NETWORK_MS_MAX, ScheduledEvent::EndFullDisk(number));
     }
 
     fn renew(&mut self, world: &World) {
         world.renew_certificate(self.pick(&world.numbers()));
-        self.counts.other_faults += 1;
+        world.journal.count(Counter::OtherFaults);
         self.schedule_within(world, RENEWAL_MS_MAX, ScheduledEvent::Renew);
     }
 
@@ -375,9 +383,20 @@ impl FaultInjector {
             _ => None,
         };
         world.journal.note(&format!("the faults of the stores are {faults:?}"));
-        self.counts.store_faults += u64::from(faults.is_some());
-        world.stores.memory.set_faults(faults.unwrap_or(healthy));
+        if faults.is_some() {
+            world.journal.count(Counter::StoreFaults);
+        }
+        world.stores.set_faults(faults.unwrap_or(healthy));
         self.schedule_within(world, STORE_MS_MAX, ScheduledEvent::ChangeStores);
+    }
+
+    fn lose_mount(&mut self, world: &World) {
+        let number = self.pick(&world.numbers());
+        world.journal.note(&format!("{} loses its mount", name_of(number)));
+        world.journal.count(Counter::LostMounts);
+        world.host(number).mount.set_lost(true);
+        let lasts_ms = MOUNT_MS_MIN + self.entropy.below(MOUNT_MS_MAX - MOUNT_MS_MIN);
+        self.schedule_at(world, lasts_ms, ScheduledEvent::RestoreMount(number));
     }
 
     /// Schedules an event at a random time within this limit, in milliseconds.

@@ -4,8 +4,9 @@ use super::clock::SkewedClock;
 use super::disk_latency::{DelayedSpawn, DiskLatency};
 use super::journal::Journal;
 use super::late_markers;
+use super::mount::Mount;
 use super::network::SimNetwork;
-use super::plan::{PORT, name_of};
+use super::plan::{PORT, Plan, name_of};
 use super::security::Certificates;
 use crate::{NoSyncDisk, SyncMode};
 use std::cell::{Cell, RefCell};
@@ -34,12 +35,16 @@ pub(super) enum NodeState {
     Failed(String),
 }
 
-/// The object stores of all nodes. Clones share them.
+/// What all hosts have in common.
 #[derive(Clone, Debug)]
-pub(super) struct SharedStores {
-    pub(super) memory: MemoryStores,
-    /// As in the plan.
-    pub(super) sweeps_early: bool,
+pub(super) struct Surroundings {
+    pub(super) seed: u64,
+    pub(super) plan: Rc<Plan>,
+    pub(super) gossip: MemoryNetwork,
+    pub(super) stores: MemoryStores,
+    pub(super) journal: Journal,
+    pub(super) sync: SyncMode,
+    pub(super) certificates: Option<Certificates>,
 }
 
 #[derive(Debug)]
@@ -49,6 +54,7 @@ pub(super) struct Host {
     pub(super) clock: Arc<SkewedClock>,
     pub(super) disk_latency: Arc<DiskLatency>,
     pub(super) disk: RefCell<FaultyDisk>,
+    pub(super) mount: Arc<Mount>,
     pub(super) state: RefCell<NodeState>,
     /// Whether a disk fault was injected, so that the node may fail.
     pub(super) has_disk_fault: Cell<bool>,
@@ -57,40 +63,26 @@ pub(super) struct Host {
     /// Stops the node. Each run of the node has its own, so that a new one is not affected by an old signal.
     stop: RefCell<Rc<Notify>>,
     entropy: Arc<SeededEntropy>,
-    gossip: MemoryNetwork,
-    stores: SharedStores,
-    journal: Journal,
-    sync: SyncMode,
-    certificates: Option<Certificates>,
+    surroundings: Surroundings,
 }
 
 impl Host {
-    pub(super) fn new(
-        number: usize,
-        seed: u64,
-        gossip: MemoryNetwork,
-        stores: SharedStores,
-        journal: Journal,
-        sync: SyncMode,
-        certificates: Option<Certificates>,
-    ) -> Rc<Self> {
-        let seed = seed ^ ((number as u64) << 40);
+    pub(super) fn new(number: usize, surroundings: Surroundings) -> Rc<Self> {
+        let seed = surroundings.seed ^ ((number as u64) << 40);
+        let private_stores = MemoryStores::new(seed, Arc::new(SkewedClock::default()));
         Rc::new(Self {
             number,
             name: name_of(number),
             clock: Arc::default(),
             disk_latency: Arc::new(DiskLatency::new(seed)),
             disk: RefCell::new(FaultyDisk::new(seed)),
+            mount: Arc::new(Mount::new(surroundings.stores.clone(), private_stores)),
             state: RefCell::new(NodeState::Starting),
             has_disk_fault: Cell::new(false),
             is_stopping: Cell::new(false),
             stop: RefCell::default(),
             entropy: Arc::new(SeededEntropy::new(seed ^ 0x656E)),
-            gossip,
-            stores,
-            journal,
-            sync,
-            certificates,
+            surroundings,
         })
     }
 
@@ -124,11 +116,11 @@ impl Host {
             Err(error) => NodeState::Failed(format!("cannot start: {}", chain(&error))),
             Ok(node) => {
                 self.state.replace(NodeState::Running);
-                self.journal.note(&format!("{} is running: {}", self.name, node.identity()));
+                self.surroundings.journal.note(&format!("{} is running: {}", self.name, node.identity()));
                 self.serve(node).await
             }
         };
-        self.journal.note(&format!("{} has stopped: {end:?}", self.name));
+        self.surroundings.journal.note(&format!("{} has stopped: {end:?}", self.name));
         self.state.replace(end);
         Ok(())
     }
@@ -139,7 +131,7 @@ impl Host {
             biased;
             failure = node.failed() => return NodeState::Failed(chain(&failure)),
             () = stop.notified() => {}
-            never = late_markers::run(&node, &self.journal, &*self.entropy) => match never {},
+            never = late_markers::run(&node, &self.surroundings.plan, &self.surroundings.journal, &*self.entropy) => match never {},
         }
         match node.shutdown().await {
             Ok(()) => NodeState::Down,
@@ -149,7 +141,7 @@ impl Host {
 
     fn env(&self) -> Env {
         let disk = self.disk.borrow().clone();
-        let disk: Arc<dyn Disk> = match self.sync {
+        let disk: Arc<dyn Disk> = match self.surroundings.sync {
             SyncMode::Executed => Arc::new(disk),
             SyncMode::Ignored => Arc::new(NoSyncDisk(disk)),
         };
@@ -167,11 +159,12 @@ impl Host {
     fn config(&self) -> NodeConfig {
         let octet = u8::try_from(self.number).unwrap_or(u8::MAX);
         let gossip_addr = SocketAddr::from(([10, 0, 0, octet], 8401));
-        let membership = self.gossip.join(self.name.clone(), gossip_addr, Tags::new());
+        let membership = self.surroundings.gossip.join(self.name.clone(), gossip_addr, Tags::new());
         let mut config = NodeConfig::new("/data");
         config.node_name = self.name.clone();
         config.rpc_addr = SocketAddr::from((Ipv4Addr::UNSPECIFIED, PORT));
-        config.security = self.certificates.as_ref().map(|certificates| certificates.of_node(&self.name));
+        config.security =
+            self.surroundings.certificates.as_ref().map(|certificates| certificates.of_node(&self.name));
         config.insecure_serve_beyond_loopback = config.security.is_none();
         config.advertise_addr = Some(format!("{}:{PORT}", self.name));
         config.bootstrap = self.number == 1;
@@ -180,18 +173,19 @@ impl Host {
         config.replacement_delay = Duration::from_secs(3600);
         // Also the interval at which compaction begins its passes.
         config.retention_interval = Duration::from_millis(400);
-        config.stores = Arc::new(self.stores.memory.clone());
+        config.stores = Arc::clone(&self.mount) as Arc<_>;
         // A node learns soon that the store works again.
         config.store_timing.probe_interval = Duration::from_secs(1);
         // The lease of a prune on a node that has crashed delays the next backup by this time.
         config.store_timing.request_lease = Duration::from_secs(10);
         // The stores repeat a deletion within five seconds.
         config.store_timing.late_deletion = Duration::from_secs(5);
-        if self.stores.sweeps_early {
+        if self.surroundings.plan.sweeps_early {
             config.store_timing.sweep_interval = Duration::from_secs(1);
             // The nodes add ten seconds for differences of their clocks. No upload takes that long.
             config.store_timing.garbage_age = Duration::from_secs(1);
         }
+        config.storage.transactions = self.surroundings.plan.transaction_limits;
         config.drain_timeout = Duration::from_secs(2);
         config
     }

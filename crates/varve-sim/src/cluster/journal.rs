@@ -1,16 +1,17 @@
 //! The journal of a run: the operations of all clients by partition, and all events of the simulation, in
 //! order.
 
+use super::load::CLIENT_HOSTS;
 use super::plan::{Compaction, TRANSACTION_PARTITIONS};
-use super::report::Totals;
-use super::text::{INVALID, update_of};
+use super::report::{Counter, Totals};
+use super::text::{INVALID, OVERHEAD_BYTES, size_bytes, update_of};
 use crate::check::{
-    Commit, Ending, Event, GroupViolation, Outcome, Ownership, PartitionHistory, Request, Transaction,
-    TransactionViolation, Violation, check, check_compacted, check_compacted_copy, check_copy, check_group,
-    check_transactions,
+    Commit, CutViolation, Ending, Event, GroupViolation, Outcome, Ownership, PartitionCopy, PartitionHistory,
+    Request, Transaction, TransactionViolation, Violation, check, check_compacted, check_compacted_copy,
+    check_copy, check_cut, check_group, check_transactions,
 };
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::rc::Rc;
 use varve_client::types::Offset;
@@ -31,6 +32,13 @@ pub(super) struct Op {
     number: u64,
 }
 
+/// The highest offsets before which the operator has trimmed a partition.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Trims {
+    pub(super) requested: u64,
+    pub(super) acknowledged: u64,
+}
+
 /// The journal of a run. Clones share it.
 ///
 /// Events are numbered in the order in which they occur in the single thread of the simulation. The number is
@@ -49,8 +57,8 @@ struct JournalState {
     /// In the order of their starts.
     transactions: Vec<Transaction>,
     transaction_partitions: BTreeMap<TopicPartition, PartitionHistory>,
+    trims: BTreeMap<TopicPartition, Trims>,
     digest: DefaultHasher,
-    /// The operations by outcome. Faults are counted by their injector.
     counts: Totals,
     violations: Vec<String>,
 }
@@ -78,6 +86,9 @@ impl Journal {
 
     /// Records the start of an operation. Call it before sending the request.
     pub(super) fn begin(&self, partition: TopicPartition, request: Request) -> Op {
+        if let Request::Append { value } = request {
+            self.0.borrow_mut().counts.raise(Counter::ProducedBytes, size_bytes(value));
+        }
         let number = self.next_time();
         self.record(partition, Event::Invoke { op: number, at_ns: number, request });
         Op { partition, number }
@@ -85,7 +96,12 @@ impl Journal {
 
     /// Records the end of an operation. Call it after receiving the response.
     pub(super) fn end(&self, op: Op, outcome: Outcome) {
-        self.0.borrow_mut().counts.count_operation(&outcome);
+        self.count(match outcome {
+            Outcome::Appended { .. } => Counter::Acks,
+            Outcome::Read { .. } => Counter::Reads,
+            Outcome::Failed => Counter::Rejections,
+            Outcome::Unknown => Counter::UnknownOutcomes,
+        });
         self.record(op.partition, Event::Complete { op: op.number, at_ns: self.next_time(), outcome });
     }
 
@@ -153,7 +169,9 @@ impl Journal {
     pub(super) fn value_in(&self, transaction: usize) -> u64 {
         let value = self.value();
         self.note(&format!("transaction {transaction} has value {value}"));
-        self.0.borrow_mut().transactions[transaction].values.push(value);
+        let mut state = self.0.borrow_mut();
+        state.transactions[transaction].values.push(value);
+        state.counts.raise(Counter::ProducedBytes, OVERHEAD_BYTES);
         value
     }
 
@@ -169,17 +187,95 @@ impl Journal {
         let mut state = self.0.borrow_mut();
         state.transactions[transaction].ending = ending;
         if ending == Ending::Committed && !state.transactions[transaction].values.is_empty() {
-            state.counts.transactions += 1;
+            state.counts.raise(Counter::Commits, 1);
         }
     }
 
+    /// Records that a record without a transaction was acknowledged. The checker treats it as a transaction of its own.
+    pub(super) fn acknowledge_plain_record(&self, transaction: usize) {
+        self.note(&format!("the record of transaction {transaction} is acknowledged"));
+        self.0.borrow_mut().transactions[transaction].ending = Ending::Committed;
+        self.count(Counter::Acks);
+    }
+
+    /// The transactions whose commit was acknowledged.
+    pub(super) fn committed_transactions(&self) -> BTreeSet<usize> {
+        let transactions = &self.0.borrow().transactions;
+        (0..transactions.len()).filter(|number| transactions[*number].ending == Ending::Committed).collect()
+    }
+
+    /// Checks copies of partitions with transactions, which must have the `acknowledged` ones.
+    pub(super) fn check_cut(
+        &self,
+        acknowledged: &BTreeSet<usize>,
+        copies: &[PartitionCopy],
+    ) -> Vec<CutViolation> {
+        check_cut(&self.0.borrow().transactions, acknowledged, copies)
+    }
+
     /// Records an observation of a partition with transactions.
-    pub(super) fn with_partition(
+    pub(super) fn with_partition<T>(
         &self,
         partition: TopicPartition,
-        change: impl FnOnce(&mut PartitionHistory),
-    ) {
-        change(self.0.borrow_mut().transaction_partitions.entry(partition).or_default());
+        change: impl FnOnce(&mut PartitionHistory) -> T,
+    ) -> T {
+        change(self.0.borrow_mut().transaction_partitions.entry(partition).or_default())
+    }
+
+    /// Records or reads the trims of a partition.
+    pub(super) fn with_trims<T>(&self, partition: TopicPartition, change: impl FnOnce(&mut Trims) -> T) -> T {
+        change(self.0.borrow_mut().trims.entry(partition).or_default())
+    }
+
+    /// The offset before which no consumer and no member of the group needs a record of a partition any more.
+    pub(super) fn passed_by_all_readers(&self, partition: TopicPartition) -> u64 {
+        let state = self.0.borrow();
+        if let Some(history) = state.transaction_partitions.get(&partition) {
+            return history.reads.last().map_or(0, |read| read.offsets.end);
+        }
+        let mut consumers = BTreeMap::new();
+        let mut sessions = BTreeMap::new();
+        for event in state.histories.get(&partition).into_iter().flatten() {
+            match event {
+                Event::Invoke { op, request: Request::Read { session, linearizable: false }, .. } => {
+                    sessions.insert(op, session);
+                }
+                Event::Complete { op, outcome: Outcome::Read { high_watermark, .. }, .. } => {
+                    consumers.extend(sessions.get(op).map(|session| (*session, *high_watermark)));
+                }
+                _ => {}
+            }
+        }
+        if consumers.len() < CLIENT_HOSTS.len() {
+            return 0;
+        }
+        let commits = state.owners.get(&partition).into_iter().flatten().flat_map(|owner| &owner.commits);
+        let committed = commits.map(|commit| commit.offset).max().unwrap_or(0);
+        consumers.into_values().fold(committed, u64::min)
+    }
+
+    /// Checks that the topic `name`, a partition or a copy of it, lacks only records that the operator has trimmed.
+    pub(super) fn check_log_start(&self, partition: TopicPartition, name: &str, log_start: u64) {
+        let trims = self.with_trims(partition, |trims| *trims);
+        let lowest = if name == partition.topic { trims.acknowledged } else { 0 };
+        if !(lowest..=trims.requested).contains(&log_start) {
+            self.report_violation(format!(
+                "{name}/{} starts at {log_start} after {trims:?}",
+                partition.number
+            ));
+        }
+    }
+
+    /// Completes the final log of a partition with the trimmed records, as its consumers have read them.
+    pub(super) fn add_trimmed(&self, partition: TopicPartition, log_start: u64, log: &mut [Option<u64>]) {
+        for event in self.0.borrow().histories.get(&partition).into_iter().flatten() {
+            let Event::Complete { outcome: Outcome::Read { first_offset, values, .. }, .. } = event else {
+                continue;
+            };
+            for (offset, value) in (*first_offset..log_start).zip(values) {
+                log[offset as usize] = log[offset as usize].or(*value);
+            }
+        }
     }
 
     /// Checks all transactions. The result is empty unless the final logs were read.
@@ -196,12 +292,12 @@ impl Journal {
     /// Records a denied attempt of an intruder.
     pub(super) fn record_denied(&self, text: &str) {
         self.note(text);
-        self.0.borrow_mut().counts.denied += 1;
+        self.count(Counter::DeniedIntrusions);
     }
 
-    /// Counts a backup, restore, branch or late marker.
-    pub(super) fn count(&self, counter: fn(&mut Totals) -> &mut u64) {
-        *counter(&mut self.0.borrow_mut().counts) += 1;
+    /// Counts a feature, limit or fault that was reached.
+    pub(super) fn count(&self, counter: Counter) {
+        self.0.borrow_mut().counts.raise(counter, 1);
     }
 
     /// Returns the offset after the last acknowledged record.
@@ -225,9 +321,8 @@ impl Journal {
         self.0.borrow().violations.clone()
     }
 
-    /// The numbers of operations by outcome.
-    pub(super) fn operation_counts(&self) -> Totals {
-        self.0.borrow().counts
+    pub(super) fn totals(&self) -> Totals {
+        self.0.borrow().counts.clone()
     }
 
     /// A digest of all events in order. Equal runs have equal digests.
@@ -273,16 +368,5 @@ impl Journal {
         let mut state = self.0.borrow_mut();
         format!("{partition:?} {event:?}").hash(&mut state.digest);
         state.histories.entry(partition).or_default().push(event);
-    }
-}
-
-impl Totals {
-    fn count_operation(&mut self, outcome: &Outcome) {
-        match outcome {
-            Outcome::Appended { .. } => self.acknowledged += 1,
-            Outcome::Read { .. } => self.reads += 1,
-            Outcome::Failed => self.rejected += 1,
-            Outcome::Unknown => self.unknown += 1,
-        }
     }
 }

@@ -1,10 +1,11 @@
-//! Delivers markers again while a later transaction of their producer is open, and records the ends of the replicas.
+//! Delivers markers again while a later transaction of their producer is open, and records the ends of the replicas, and the limits that they reach.
 //!
 //! A marker is this late if a former coordinator has sent it, and the network has held it. The faults of the network
 //! need many seeds to hit that moment, so each node also does what it would do for such a message.
 
 use super::journal::Journal;
-use super::plan::TRANSACTION_PARTITIONS;
+use super::plan::{Plan, TRANSACTION_PARTITIONS};
+use super::report::Counter;
 use crate::check::ReplicaEnds;
 use std::convert::Infallible;
 use std::time::Duration;
@@ -24,7 +25,7 @@ const OFFSETS: u64 = 40;
 const READ_BYTES_MAX: usize = 64 * 1024;
 
 /// Runs on a node until it stops.
-pub(super) async fn run(node: &Node, journal: &Journal, entropy: &dyn Entropy) -> Infallible {
+pub(super) async fn run(node: &Node, plan: &Plan, journal: &Journal, entropy: &dyn Entropy) -> Infallible {
     loop {
         sleep(INTERVAL).await;
         for partition in TRANSACTION_PARTITIONS {
@@ -35,9 +36,15 @@ pub(super) async fn run(node: &Node, journal: &Journal, entropy: &dyn Entropy) -
                 last_stable_offset: progress.last_stable_offset.get(),
             };
             journal.with_partition(partition, |history| history.states.push(ends));
+            if replica.has_many_aborts() {
+                journal.count(Counter::AbortLimits);
+            }
+            if replica.open_transactions().len() >= plan.transaction_limits.open_max {
+                journal.count(Counter::OpenLimits);
+            }
             if let Ok(Some(marker)) = timeout(WRITE_TIMEOUT, repeat_marker(&replica, entropy)).await {
                 journal.note(&format!("{partition:?} has got {marker:?} again"));
-                journal.count(|totals| &mut totals.late_markers);
+                journal.count(Counter::LateMarkers);
             }
         }
     }

@@ -11,15 +11,17 @@ mod host;
 mod journal;
 mod late_markers;
 mod load;
+mod mount;
 mod network;
 mod plan;
 mod recovery;
 mod report;
+mod rewrites;
 mod run;
 mod security;
 mod text;
 mod world;
 
 pub use clock::EPOCH_S;
-pub use report::{Report, Totals};
+pub use report::{Counter, Report, Totals};
 pub use run::{Options, Progress, run};

@@ -3,6 +3,7 @@
 use super::journal::TopicPartition;
 use crate::check::Deletions;
 use varve_env::{Entropy, SeededEntropy};
+use varve_storage::TransactionLimits;
 
 /// One of this many clusters has five nodes; the others have three.
 const FIVE_NODES_ONE_IN: u64 = 6;
@@ -19,14 +20,16 @@ const COMPACTS_TWO_ONE_IN: u64 = 2;
 /// In one of this many seeds, deletions do not expire.
 const KEEPS_DELETIONS_ONE_IN: u64 = 4;
 
-/// One of this many seeds has transactions. It has no factor in common with the other periods.
-const TRANSACTIONS_EVERY: u64 = 7;
+/// One of this many seeds with transactions has the default limits.
+const DEFAULT_LIMITS_ONE_IN: u64 = 4;
 
 /// The topic that transactional producers write to.
 pub(super) const ORDERS: &str = "orders";
 /// The topic that the copy job writes to.
 pub(super) const INVOICES: &str = "invoices";
-/// The partitions of these two.
+/// The consumer group of the copy job.
+pub(super) const COPY_GROUP: &str = "copiers";
+/// The partitions of the two topics.
 pub(super) const TRANSACTION_PARTITIONS: [TopicPartition; 3] = [
     TopicPartition { topic: ORDERS, number: 0 },
     TopicPartition { topic: ORDERS, number: 1 },
@@ -35,6 +38,8 @@ pub(super) const TRANSACTION_PARTITIONS: [TopicPartition; 3] = [
 
 /// The cluster's store.
 pub(super) const REMOTE_STORE: &str = "s3://remote/log";
+/// The store for backups.
+pub(super) const BACKUP_STORE: &str = "s3://backups/cluster";
 
 /// A topic of the run.
 #[derive(Clone, Copy, Debug)]
@@ -45,6 +50,19 @@ pub(super) struct Topic {
     pub(super) segment_bytes: u64,
     pub(super) compaction: Option<Compaction>,
     pub(super) remote: Option<RemoteStorage>,
+    /// Whether the operator deletes its oldest records.
+    pub(super) is_trimmed: bool,
+}
+
+impl Topic {
+    fn new(name: &'static str, partitions: u32, segment_bytes: u64) -> Self {
+        Self { name, partitions, segment_bytes, compaction: None, remote: None, is_trimmed: false }
+    }
+
+    fn partitions(&self) -> impl Iterator<Item = TopicPartition> + use<> {
+        let topic = self.name;
+        (0..self.partitions).map(move |number| TopicPartition { topic, number })
+    }
 }
 
 /// The settings of a topic with remote storage. The limits are small, so that most records are only in the store.
@@ -100,13 +118,19 @@ pub(super) struct Plan {
     /// Whether the cluster uses TLS and a policy.
     pub(super) is_secured: bool,
     pub(super) topics: Vec<Topic>,
-    /// Further topics that only transactions write to; none in most seeds.
+    /// Further topics that only transactions write to; none in half of the seeds.
     pub(super) transaction_topics: Vec<Topic>,
-    /// Whether an operator makes backups and a branch while faults occur.
+    /// Whether an operator makes and restores backups, and makes a branch, while faults occur.
     pub(super) backs_up: bool,
+    /// Whether that operator also prunes the backups.
+    pub(super) prunes: bool,
     /// Whether unused files in the cluster's store are deleted after seconds instead of a day. No clock jumps then,
     /// because that time must be longer than the errors of the clocks.
     pub(super) sweeps_early: bool,
+    /// Whether one node at a time sees empty stores of its own.
+    pub(super) loses_mounts: bool,
+    /// Tiny in most seeds with transactions, so that they are reached.
+    pub(super) transaction_limits: TransactionLimits,
     /// Duration of the faults, in simulated milliseconds.
     pub(super) faults_ms: u64,
     /// Maximum pause between two faults, in milliseconds.
@@ -125,40 +149,69 @@ impl Plan {
         let is_secured = seed.is_multiple_of(SECURED_EVERY);
         let faults_ms = 8_000 + entropy.below(8_000);
         let latency_ms_max = 1 + entropy.below(8);
-        let mut topics = vec![
-            Topic { name: "events", partitions: 2, segment_bytes, compaction: None, remote: None },
-            Topic { name: "audit", partitions: 1, segment_bytes, compaction: None, remote: None },
-        ];
+        let mut topics = vec![Topic::new("events", 2, segment_bytes), Topic::new("audit", 1, segment_bytes)];
         let (compacted, complete) = if entropy.below(COMPACTS_TWO_ONE_IN) == 0 { (0, 1) } else { (1, 0) };
         topics[compacted].compaction = Some(Compaction::of(&entropy));
-        // Any four consecutive seeds have all combinations of these two.
-        topics[complete].remote = matches!(seed % 4, 1 | 3).then(|| RemoteStorage::of(&entropy));
-        let backs_up = matches!(seed % 4, 1 | 2);
-        let sweeps_early = seed % 4 == 3;
-        let mut transaction_topics = Vec::new();
-        let mut pause_ms_max = 900;
-        if seed % TRANSACTIONS_EVERY == 2 {
-            // A transaction needs several groups to have leaders. With more faults, hardly any would be committed.
-            pause_ms_max = 4_000;
-            let remote = topics[complete].remote;
-            let compaction = topics[compacted].compaction.filter(|_| remote.is_none());
-            transaction_topics = vec![
-                Topic { name: ORDERS, partitions: 2, segment_bytes, compaction, remote },
-                Topic { name: INVOICES, partitions: 1, segment_bytes, compaction: None, remote: None },
-            ];
-        }
-        Self {
+        let mut plan = Self {
             nodes,
             late_nodes,
             is_secured,
             topics,
-            transaction_topics,
-            backs_up,
-            sweeps_early,
+            transaction_topics: Vec::new(),
+            backs_up: false,
+            prunes: entropy.below(2) == 0,
+            sweeps_early: false,
+            loses_mounts: false,
+            transaction_limits: TransactionLimits::default(),
             faults_ms,
-            pause_ms_max,
+            pause_ms_max: 900,
             latency_ms_max,
+        };
+        // Any four consecutive seeds have all four kinds.
+        match seed % 4 {
+            0 => {}
+            2 => {
+                plan.backs_up = true;
+                plan.topics[complete].remote = (entropy.below(2) == 0).then(|| RemoteStorage::of(&entropy));
+            }
+            _ => plan.mix_all_features(&entropy, complete),
         }
+        plan
+    }
+
+    /// Adds transactions, remote storage, trims and backups to the compaction that each seed has.
+    fn mix_all_features(&mut self, entropy: &SeededEntropy, uncompacted: usize) {
+        self.topics[uncompacted].remote = Some(RemoteStorage::of(entropy));
+        self.topics[uncompacted].is_trimmed = entropy.below(2) == 0;
+        let segment_bytes = self.topics[uncompacted].segment_bytes;
+        let mut orders = Topic::new(ORDERS, 2, segment_bytes);
+        match entropy.below(3) {
+            0 => orders.compaction = Some(Compaction::of(entropy)),
+            1 => orders.remote = Some(RemoteStorage::of(entropy)),
+            _ => {}
+        }
+        self.transaction_topics =
+            vec![orders, Topic { is_trimmed: true, ..Topic::new(INVOICES, 1, segment_bytes) }];
+        self.backs_up = true;
+        self.sweeps_early = entropy.below(2) == 0;
+        self.loses_mounts = entropy.below(2) == 0;
+        if entropy.below(DEFAULT_LIMITS_ONE_IN) > 0 {
+            let aborted_max = 8 << entropy.below(3);
+            let open_max = 2 + entropy.below(3) as usize;
+            self.transaction_limits =
+                TransactionLimits { open_max, aborted_max, archive_threshold: aborted_max / 4 };
+        }
+        // A transaction needs several groups to have leaders. With more faults, hardly any would be committed.
+        self.pause_ms_max = 2_000 << entropy.below(2);
+    }
+
+    /// The topics with and without transactions.
+    pub(super) fn all_topics(&self) -> Vec<Topic> {
+        [self.topics.as_slice(), &self.transaction_topics].concat()
+    }
+
+    pub(super) fn trimmed_partitions(&self) -> Vec<TopicPartition> {
+        self.all_topics().iter().filter(|topic| topic.is_trimmed).flat_map(Topic::partitions).collect()
     }
 
     pub(super) fn has_transactions(&self) -> bool {
@@ -180,10 +233,9 @@ impl Plan {
         self.topics.iter().find(|topic| topic.name == partition.topic)?.compaction
     }
 
+    /// The partitions without transactions.
     pub(super) fn partitions(&self) -> impl Iterator<Item = TopicPartition> + '_ {
-        self.topics.iter().flat_map(|topic| {
-            (0..topic.partitions).map(|number| TopicPartition { topic: topic.name, number })
-        })
+        self.topics.iter().flat_map(Topic::partitions)
     }
 
     /// The final number of nodes.

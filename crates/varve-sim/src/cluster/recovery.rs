@@ -2,7 +2,7 @@
 
 use super::host::chain;
 use super::journal::TopicPartition;
-use super::load::{Load, check_copies, probe, read_after_transactions, read_replica};
+use super::load::{Load, check_copies, probe, probe_transaction, read_after_transactions, read_replica};
 use super::plan::{self, REMOTE_STORE};
 use super::security::{HEALTH_CHECKER, TOPIC_CREATOR};
 use std::cell::RefCell;
@@ -18,6 +18,10 @@ use varve_client::{Client, ClientError};
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Interval at which the replicas of a compacted partition are compared.
 const COMPARISON_INTERVAL: Duration = Duration::from_millis(300);
+/// The segments that a partition with remote storage may keep on its disk.
+const LOCAL_SEGMENTS_MAX: u64 = 2;
+/// Trimmed records are erased from the disks within this time, in milliseconds.
+const ERASURE_MS: u64 = 2_000;
 /// After this time without changes, all groups are idle: their leaders repeat the heartbeats without openraft after 10
 /// election timeouts.
 const IDLE_TIME: Duration = Duration::from_secs(6);
@@ -48,7 +52,7 @@ pub(super) async fn form_cluster(load: Load, stage: Stage) -> turmoil::Result {
         stage.set("set the store");
         client.admin().set_store(Some(REMOTE_STORE)).await?;
     }
-    for topic in load.plan.topics.iter().chain(&load.plan.transaction_topics) {
+    for topic in &load.plan.all_topics() {
         stage.set(format!("create topic {}", topic.name));
         let request = CreateTopicRequest {
             name: topic.name.to_owned(),
@@ -76,6 +80,9 @@ fn settings_of(topic: &plan::Topic) -> TopicSettings {
         settings.min_cleanable_dirty_ratio = Some(compaction.dirty_ratio);
         settings.delete_retention_ms = compaction.delete_retention_ms;
     }
+    if topic.is_trimmed {
+        settings.max_compaction_lag_ms = Some(ERASURE_MS);
+    }
     if let Some(remote) = topic.remote {
         settings.remote_storage = Some(true);
         settings.segment_ms = Some(remote.segment_ms);
@@ -86,7 +93,7 @@ fn settings_of(topic: &plan::Topic) -> TopicSettings {
 }
 
 /// Waits until the cluster is healthy, appends some records to each partition, and reads all replicas. Then
-/// checks the backups and the branch.
+/// checks the backups and the branch, and that the background work has come to an end.
 pub(super) async fn recover(load: Load, stage: Stage, logs: Logs) -> turmoil::Result {
     stage.set("connect a client");
     let client = load.connect(101, HEALTH_CHECKER).await?;
@@ -115,14 +122,40 @@ pub(super) async fn recover(load: Load, stage: Stage, logs: Logs) -> turmoil::Re
         }
     }
     if load.plan.has_transactions() {
+        stage.set("commit a transaction in all partitions");
+        probe_transaction(&load, &client).await;
         stage.set("wait until all transactions have ended, and read their partitions");
         read_after_transactions(&load, &client).await?;
     }
-    stage.set("restore the backups, and read them and the branch");
-    let logs = logs.borrow().clone();
-    check_copies(&load, &client, &logs).await;
+    if load.plan.backs_up {
+        stage.set("make a backup, restore the backups, and read them and the branch");
+        let logs = logs.borrow().clone();
+        check_copies(&load, &client, &logs).await;
+    }
+    while let Some(work) = unfinished_work(&load, &client).await? {
+        stage.set(work);
+        tokio::time::sleep(COMPARISON_INTERVAL).await;
+    }
     stage.set("finish the consumers");
     Ok(())
+}
+
+/// Describes a partition that compaction, remote storage or the copy after a restore has not caught up with.
+async fn unfinished_work(load: &Load, client: &Client) -> Result<Option<String>, ClientError> {
+    for topic in load.plan.all_topics() {
+        for partition in client.admin().describe_topic(topic.name).await?.partitions {
+            let Some(archive) = &partition.archive else { continue };
+            // A pass is due at the latest when half of the bytes are dirty. The active segment may not be cleanable yet.
+            let is_dirty = archive.dirty_bytes > archive.size_bytes + topic.segment_bytes;
+            let is_local = partition.size_bytes > Some(LOCAL_SEGMENTS_MAX * topic.segment_bytes);
+            if (topic.compaction.is_some() && is_dirty) || (topic.remote.is_some() && is_local) {
+                return Ok(Some(format!("compact or move the records of {}: {partition:?}", topic.name)));
+            }
+        }
+    }
+    let store = client.admin().describe_store().await?;
+    let is_done = store.restoring_bytes == 0 && store.problems.is_empty();
+    Ok((!is_done).then(|| format!("copy the records of restored topics: {store:?}")))
 }
 
 /// Waits until the cluster is healthy and has this many nodes.
@@ -151,7 +184,7 @@ async fn read_replicas(
 ) -> Result<Vec<Option<u64>>, ClientError> {
     let tail =
         client.unstable().get_tail(partition.topic, partition.number, ReadConsistency::Linearizable).await?;
-    let values = loop {
+    let mut values = loop {
         let topic = client.unstable().describe_topic(partition.topic).await?;
         let mut first = None;
         let mut different = Vec::new();
@@ -181,7 +214,10 @@ async fn read_replicas(
             "the records of {partition:?} end at offset {end} instead of {}",
             tail.high_watermark
         ));
+        return Ok(values);
     }
+    load.journal.check_log_start(partition, partition.topic, tail.log_start_offset);
+    load.journal.add_trimmed(partition, tail.log_start_offset, &mut values);
     Ok(values)
 }
 

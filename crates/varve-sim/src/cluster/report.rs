@@ -1,6 +1,8 @@
 //! The result of a simulation.
 
+use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::fmt;
 
 /// The result of a seed.
@@ -14,55 +16,10 @@ pub struct Report {
     pub digest: u64,
     /// Simulated time in milliseconds.
     pub simulated_ms: u64,
-    /// Operations and faults.
+    /// How often each feature, limit and fault was reached.
     pub totals: Totals,
     /// Violated guarantees.
     pub violations: Vec<String>,
-}
-
-/// Counts of operations and faults.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Totals {
-    /// Acknowledged appends.
-    pub acknowledged: u64,
-    /// Appends with an unknown outcome.
-    pub unknown: u64,
-    /// Rejected operations.
-    pub rejected: u64,
-    /// Successful reads.
-    pub reads: u64,
-    /// Transactions with records whose commit was acknowledged.
-    pub transactions: u64,
-    /// Markers that were repeated during a later transaction of their producer.
-    pub late_markers: u64,
-    /// Records that compaction has removed from the final logs.
-    pub compacted: u64,
-    /// Files in the cluster's store at the end.
-    pub remote_files: u64,
-    /// Backups that have reported success.
-    pub backups: u64,
-    /// Restored topics that were compared with their source.
-    pub restores: u64,
-    /// Branches that were compared with their source.
-    pub branches: u64,
-    /// Denied attempts of intruders.
-    pub denied: u64,
-    /// Killed processes.
-    pub crashes: u64,
-    /// Power cuts.
-    pub power_cuts: u64,
-    /// Clean stops.
-    pub stops: u64,
-    /// Failed syncs.
-    pub failed_syncs: u64,
-    /// Network partitions, in one or both directions.
-    pub partitions: u64,
-    /// Paused nodes, whose messages were held.
-    pub holds: u64,
-    /// Faults of the object stores.
-    pub store_faults: u64,
-    /// Other faults: slow links, slow or full disks, wrong clocks, and replaced certificates.
-    pub other_faults: u64,
 }
 
 impl Report {
@@ -73,48 +30,112 @@ impl Report {
     }
 }
 
-impl Totals {
-    /// Adds the counts of another run.
-    pub fn add(&mut self, other: &Self) {
-        self.acknowledged += other.acknowledged;
-        self.unknown += other.unknown;
-        self.rejected += other.rejected;
-        self.reads += other.reads;
-        self.transactions += other.transactions;
-        self.late_markers += other.late_markers;
-        self.compacted += other.compacted;
-        self.remote_files += other.remote_files;
-        self.backups += other.backups;
-        self.restores += other.restores;
-        self.branches += other.branches;
-        self.denied += other.denied;
-        self.crashes += other.crashes;
-        self.power_cuts += other.power_cuts;
-        self.stops += other.stops;
-        self.failed_syncs += other.failed_syncs;
-        self.partitions += other.partitions;
-        self.holds += other.holds;
-        self.store_faults += other.store_faults;
-        self.other_faults += other.other_faults;
+/// A feature, limit or fault that the simulation must reach. It is printed with the words of its name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ValueEnum)]
+pub enum Counter {
+    /// Acknowledged appends.
+    Acks,
+    /// Appends with an unknown outcome.
+    UnknownOutcomes,
+    /// Rejected operations.
+    Rejections,
+    /// Successful reads.
+    Reads,
+    /// Transactions with records whose commit was acknowledged.
+    Commits,
+    /// Transactions whose abort was acknowledged.
+    Aborts,
+    /// Inspections at which a replica had so many aborted transactions that its records had to move to the archive.
+    AbortLimits,
+    /// Inspections at which a replica had the maximum of open transactions.
+    OpenLimits,
+    /// Markers that were repeated during a later transaction of their producer.
+    LateMarkers,
+    /// Records that compaction has removed from the final logs.
+    CompactedRecords,
+    /// Estimated size of the records that clients have sent.
+    ProducedBytes,
+    /// Size of all archive files that were written to the disks or the cluster's store.
+    ArchivedBytes,
+    /// Files in the cluster's store at the end.
+    RemoteFiles,
+    /// Acknowledged trims.
+    Trims,
+    /// Backups that have reported success.
+    Backups,
+    /// Backups that a prune has removed.
+    PrunedBackups,
+    /// Topics that were restored while faults occurred.
+    RestoresDuringFaults,
+    /// Restored topics that were compared with their source.
+    Restores,
+    /// Branches that were compared with their source.
+    Branches,
+    /// Restored backups and branches of topics with transactions that were checked for torn ones.
+    CheckedCuts,
+    /// Denied attempts of intruders.
+    DeniedIntrusions,
+    /// Killed processes.
+    Kills,
+    /// Power cuts.
+    PowerCuts,
+    /// Clean stops.
+    Stops,
+    /// Failed syncs.
+    FailedSyncs,
+    /// Network partitions, in one or both directions.
+    NetworkPartitions,
+    /// Paused nodes, whose messages were held.
+    PausedNodes,
+    /// Faults of the object stores that all nodes see.
+    StoreFaults,
+    /// Times at which a node began to see another store than the others.
+    LostMounts,
+    /// Slow links, slow or full disks, wrong clocks, and replaced certificates.
+    OtherFaults,
+}
+
+impl fmt::Display for Counter {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let value = self.to_possible_value().expect("no variant is skipped");
+        f.write_str(&value.get_name().replace('-', " "))
     }
 }
 
+/// The value of each [`Counter`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Totals(BTreeMap<Counter, u64>);
+
+impl Totals {
+    /// The value of a counter.
+    #[must_use]
+    pub fn get(&self, counter: Counter) -> u64 {
+        self.0.get(&counter).copied().unwrap_or(0)
+    }
+
+    /// Adds the counts of another run.
+    pub fn add(&mut self, other: &Self) {
+        for (counter, count) in &other.0 {
+            self.raise(*counter, *count);
+        }
+    }
+
+    /// The counters that are 0.
+    pub fn unreached(&self) -> impl Iterator<Item = Counter> {
+        Counter::value_variants().iter().copied().filter(|counter| self.get(*counter) == 0)
+    }
+
+    pub(super) fn raise(&mut self, counter: Counter, count: u64) {
+        if count > 0 {
+            *self.0.entry(counter).or_default() += count;
+        }
+    }
+}
+
+/// Lists the counters that are not 0.
 impl fmt::Display for Totals {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { acknowledged, unknown, rejected, reads, compacted, denied, .. } = self;
-        let Self { remote_files, backups, restores, branches, store_faults, .. } = self;
-        let Self { crashes, power_cuts, stops, failed_syncs, partitions, holds, other_faults, .. } = self;
-        write!(f, "{acknowledged} acks ({unknown} unknown, {rejected} rejected), {reads} reads, ")?;
-        write!(f, "{} transactions, {} late markers, ", self.transactions, self.late_markers)?;
-        write!(f, "{compacted} records removed by compaction, {remote_files} files moved to the store, ")?;
-        write!(
-            f,
-            "{backups} backups, {restores} restores, {branches} branches, {denied} intrusions denied, "
-        )?;
-        write!(f, "{crashes} kills, {power_cuts} power cuts, {stops} stops, {failed_syncs} failed syncs, ")?;
-        write!(
-            f,
-            "{partitions} partitions, {holds} holds, {store_faults} store faults, {other_faults} other faults"
-        )
+        let counts: Vec<_> = self.0.iter().map(|(counter, count)| format!("{count} {counter}")).collect();
+        f.write_str(&counts.join(", "))
     }
 }

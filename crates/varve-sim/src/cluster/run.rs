@@ -4,9 +4,9 @@ use super::faults::FaultInjector;
 use super::host::NodeState;
 use super::journal::Journal;
 use super::load::{CLIENT_HOSTS, Load};
-use super::plan::{Plan, REMOTE_STORE};
+use super::plan::Plan;
 use super::recovery::{Logs, Stage, form_cluster, recover};
-use super::report::{Report, Totals};
+use super::report::{Counter, Report};
 use super::security::Certificates;
 use super::world::World;
 use crate::SyncMode;
@@ -19,6 +19,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 const FORMATION_MS_MAX: u64 = 60_000;
 /// Limit for the recovery after the faults, in simulated milliseconds.
 const RECOVERY_MS_MAX: u64 = 90_000;
+/// Limit for the bytes of all archive files, as a multiple of the produced bytes. With the lowest dirty ratio of the plans,
+/// compaction may write ten bytes for each new one.
+const REWRITES_MAX: u64 = 12;
 /// Limit of reported violations per partition.
 const VIOLATIONS_MAX: usize = 5;
 
@@ -72,7 +75,7 @@ pub fn run(seed: u64, options: Options) -> Report {
             }
         };
     let mut world = World::new(seed, &plan, &journal, sync, certificates.clone(), progress);
-    let load = Load::new(seed, &plan, &journal, certificates, world.stores.memory.clone());
+    let load = Load::new(seed, &plan, &journal, certificates, world.stores.clone());
     let mut faults = FaultInjector::new(seed);
     let logs = Logs::default();
     if create_cluster(&mut world, &load) {
@@ -90,7 +93,7 @@ pub fn run(seed: u64, options: Options) -> Report {
         faults.remove_all(&mut world);
         wait_for_recovery(&mut world, &load, &logs);
     }
-    report(seed, &world, &plan, &faults.counts, &logs)
+    report(seed, &world, &plan, &logs)
 }
 
 /// Forms the cluster, and creates the topics. Returns false if that fails.
@@ -127,17 +130,23 @@ fn wait(world: &mut World, ms_max: u64, stage: &Stage) -> bool {
     true
 }
 
-fn report(seed: u64, world: &World, plan: &Plan, faults: &Totals, logs: &Logs) -> Report {
+fn report(seed: u64, world: &World, plan: &Plan, logs: &Logs) -> Report {
     let journal = &world.journal;
     let mut violations = journal.violations();
-    let mut totals = journal.operation_counts();
-    totals.add(faults);
-    totals.remote_files =
-        REMOTE_STORE.parse().map_or(0, |store| world.stores.memory.objects(&store).len() as u64);
+    let mut totals = journal.totals();
+    totals.raise(Counter::RemoteFiles, world.remote_files().len() as u64);
+    let produced_bytes = totals.get(Counter::ProducedBytes);
+    let archived_bytes = world.rewrites.bytes();
+    totals.raise(Counter::ArchivedBytes, archived_bytes);
+    if archived_bytes > REWRITES_MAX * produced_bytes {
+        violations.push(format!(
+            "{archived_bytes} bytes of archive files were written for {produced_bytes} produced ones"
+        ));
+    }
     let logs = logs.borrow();
     for partition in plan.partitions() {
         let Some(log) = logs.get(&partition) else { continue };
-        totals.compacted += log.iter().filter(|value| value.is_none()).count() as u64;
+        totals.raise(Counter::CompactedRecords, log.iter().filter(|value| value.is_none()).count() as u64);
         let name = format!("{}/{}", partition.topic, partition.number);
         let mut found = Vec::new();
         for violation in journal.check_history(partition, log, plan.compaction(partition)) {

@@ -14,6 +14,8 @@ const KEYS: u64 = 32;
 const VALUES_PER_KEY: u64 = 64;
 /// One of this many records is a deletion.
 const DELETIONS_ONE_IN: u64 = 6;
+/// The approximate size of a record without its key and text, in a batch of its own.
+pub(super) const OVERHEAD_BYTES: u64 = 100;
 /// A value that is never appended, so that the checker reports it.
 pub(super) const INVALID: u64 = u64::MAX;
 
@@ -30,6 +32,12 @@ fn content_of(value: u64) -> (String, Option<String>) {
     let Update { key, is_deletion } = update_of(value);
     let padding = usize::try_from(value.wrapping_mul(0x9E37_79B9) % 701).unwrap_or(0);
     (format!("key-{key}"), (!is_deletion).then(|| format!("{value} {}", "x".repeat(padding))))
+}
+
+/// The approximate size of a value's record in a batch.
+pub(super) fn size_bytes(value: u64) -> u64 {
+    let (key, text) = content_of(value);
+    OVERHEAD_BYTES + (key.len() + text.map_or(0, |text| text.len())) as u64
 }
 
 /// The record of a value, for a producer.

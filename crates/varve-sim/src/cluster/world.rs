@@ -1,9 +1,10 @@
 //! The simulated world: hosts, links, and time, which advances in steps.
 
 use super::clock::SkewedClock;
-use super::host::{Host, NodeState, SharedStores};
+use super::host::{Host, NodeState, Surroundings};
 use super::journal::Journal;
-use super::plan::{Plan, name_of};
+use super::plan::{Plan, REMOTE_STORE, name_of};
+use super::rewrites::Rewrites;
 use super::run::Progress;
 use super::security::Certificates;
 use crate::SyncMode;
@@ -12,13 +13,15 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 use turmoil::Sim;
 use varve_env::disk::CrashMode;
-use varve_env::store::MemoryStores;
+use varve_env::store::{MemoryStores, Object};
 use varve_gossip::MemoryNetwork;
 
 /// Duration of a step.
 const STEP: Duration = Duration::from_millis(1);
 /// Limit of the simulated time of a run.
 const RUN_MAX: Duration = Duration::from_secs(3600);
+/// Interval at which the archive files are counted, in milliseconds. Shorter than the time between two passes of compaction.
+const INSPECTION_MS: u64 = 200;
 /// Limit of segments in flight per connection.
 const SEGMENTS_MAX: usize = 4096;
 
@@ -26,19 +29,18 @@ pub(super) struct World {
     pub(super) sim: Sim<'static>,
     pub(super) hosts: Vec<Rc<Host>>,
     pub(super) gossip: MemoryNetwork,
-    pub(super) stores: SharedStores,
+    pub(super) stores: MemoryStores,
     pub(super) journal: Journal,
     pub(super) latency_ms_max: u64,
-    seed: u64,
-    sync: SyncMode,
-    certificates: Option<Certificates>,
+    pub(super) rewrites: Rewrites,
+    surroundings: Surroundings,
     progress: Progress,
 }
 
 impl World {
     pub(super) fn new(
         seed: u64,
-        plan: &Plan,
+        plan: &Rc<Plan>,
         journal: &Journal,
         sync: SyncMode,
         certificates: Option<Certificates>,
@@ -56,25 +58,34 @@ impl World {
             .max_message_latency(Duration::from_millis(plan.latency_ms_max));
         let sim = builder.build();
         let gossip = MemoryNetwork::new();
-        let memory = MemoryStores::new(seed ^ 0x7374_6F72_6500, Arc::new(SkewedClock::default()));
-        let stores = SharedStores { memory, sweeps_early: plan.sweeps_early };
-        let latency_ms_max = plan.latency_ms_max;
+        let stores = MemoryStores::new(seed ^ 0x7374_6F72_6500, Arc::new(SkewedClock::default()));
         let journal = journal.clone();
-        let hosts = Vec::new();
-        let mut world =
-            Self { sim, hosts, gossip, stores, journal, latency_ms_max, seed, sync, certificates, progress };
+        let mut world = Self {
+            sim,
+            hosts: Vec::new(),
+            gossip: gossip.clone(),
+            stores: stores.clone(),
+            journal: journal.clone(),
+            latency_ms_max: plan.latency_ms_max,
+            rewrites: Rewrites::default(),
+            surroundings: Surroundings {
+                seed,
+                plan: Rc::clone(plan),
+                gossip,
+                stores,
+                journal,
+                sync,
+                certificates,
+            },
+            progress,
+        };
         (0..plan.nodes).for_each(|_| world.add());
         world
     }
 
     /// Starts another node with an empty disk.
     pub(super) fn add(&mut self) {
-        let number = self.hosts.len() + 1;
-        let gossip = self.gossip.clone();
-        let journal = self.journal.clone();
-        let stores = self.stores.clone();
-        let host =
-            Host::new(number, self.seed, gossip, stores, journal, self.sync, self.certificates.clone());
+        let host = Host::new(self.hosts.len() + 1, self.surroundings.clone());
         self.journal.note(&format!("{} starts for the first time", host.name));
         let software = Rc::clone(&host);
         self.sim.host(host.name.clone(), move || Rc::clone(&software).run_node());
@@ -84,6 +95,10 @@ impl World {
     /// Advances time by one step. Returns whether all clients are done.
     pub(super) fn step(&mut self) -> bool {
         self.progress.set(self.now_ms());
+        if self.now_ms().is_multiple_of(INSPECTION_MS) {
+            self.hosts.iter().for_each(|host| self.rewrites.inspect_disk(&host.disk.borrow()));
+            self.rewrites.inspect_store(self.remote_files());
+        }
         match self.sim.step() {
             Ok(done) => done,
             Err(error) => {
@@ -91,6 +106,13 @@ impl World {
                 true
             }
         }
+    }
+
+    /// The archive files in the cluster's store.
+    pub(super) fn remote_files(&self) -> Vec<Object> {
+        let mut objects = REMOTE_STORE.parse().map(|store| self.stores.objects(&store)).unwrap_or_default();
+        objects.retain(|object| object.key.contains("files/"));
+        objects
     }
 
     /// Simulated time in milliseconds.
@@ -131,7 +153,7 @@ impl World {
 
     /// Replaces the certificate of a node. The node uses the old one until it reloads its files.
     pub(super) fn renew_certificate(&self, number: usize) {
-        let Some(certificates) = &self.certificates else { return };
+        let Some(certificates) = &self.surroundings.certificates else { return };
         let name = name_of(number);
         self.journal.note(&format!("{name} gets a new certificate"));
         if let Err(error) = certificates.issue_to_node(&name) {

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::process::{Command, Output};
-use varve_sim::cluster::{Report, Totals};
+use varve_sim::cluster::{Counter, Report, Totals};
 
 /// Seeds to run, the last one with TLS. CI runs more (`.ci/run`).
 const SEEDS: u64 = 3;
@@ -75,15 +75,22 @@ fn all_guarantees_hold() {
         assert_eq!(report.is_secured, seed == SEEDS, "{report:#?}");
         totals.add(&report.totals);
     }
-    assert!(totals.acknowledged > 500 * SEEDS, "{totals:?}");
-    assert!(totals.reads > 200 * SEEDS, "{totals:?}");
-    assert!(totals.crashes > 0 && totals.power_cuts > 0, "{totals:?}");
-    assert!(totals.partitions + totals.holds > 0, "{totals:?}");
-    assert!(totals.compacted > 0, "{totals:?}");
-    assert!(totals.remote_files > 0 && totals.store_faults > 0, "{totals:?}");
-    assert!(totals.backups > 0 && totals.restores > 0 && totals.branches > 0, "{totals:?}");
-    assert!(totals.transactions > 0, "{totals:?}");
-    assert!(totals.denied > 0, "{totals:?}");
+    assert!(totals.get(Counter::Acks) > 500 * SEEDS, "{totals}");
+    assert!(totals.get(Counter::Reads) > 200 * SEEDS, "{totals}");
+    // A run with more seeds checks that it reaches everything.
+    for counter in [
+        Counter::Kills,
+        Counter::PowerCuts,
+        Counter::CompactedRecords,
+        Counter::RemoteFiles,
+        Counter::Restores,
+        Counter::Branches,
+        Counter::Commits,
+        Counter::CheckedCuts,
+        Counter::DeniedIntrusions,
+    ] {
+        assert!(totals.get(counter) > 0, "no {counter}: {totals}");
+    }
 }
 
 #[test]

@@ -118,23 +118,24 @@ pub(in crate::cluster) async fn read_replica(
     Ok(content)
 }
 
-/// Reads all values of a partition that gets no more records.
+/// Reads the log start and all values of a partition that gets no more records.
 pub(super) async fn read_all(
     client: &Client,
     topic: &str,
     number: u32,
-) -> Result<Vec<Option<u64>>, ClientError> {
-    let end = client.unstable().get_tail(topic, number, ReadConsistency::Linearizable).await?.high_watermark;
-    let mut values = Vec::new();
-    if end == 0 {
-        return Ok(values);
+) -> Result<(u64, Vec<Option<u64>>), ClientError> {
+    let tail = client.unstable().get_tail(topic, number, ReadConsistency::Linearizable).await?;
+    let end = tail.high_watermark;
+    let mut values = vec![None; tail.log_start_offset as usize];
+    if end == tail.log_start_offset {
+        return Ok((end, values));
     }
     let consumer = client.consumer(topic).partitions([number]).until_offset(Offset::new(end));
     let mut consumer = consumer.retry_timeout(RETRY_TIMEOUT).heartbeat_interval(HEARTBEAT).build().await?;
     while let Some(batch) = consumer.next_batch().await? {
         values.extend(values_of(&batch, values.len() as u64));
     }
-    Ok(values)
+    Ok((tail.log_start_offset, values))
 }
 
 /// Picks only this server.

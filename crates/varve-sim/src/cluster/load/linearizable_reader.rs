@@ -27,6 +27,11 @@ pub(super) async fn run(load: Load, client: Client, partition: TopicPartition, e
             session = load.journal.session();
             next = entropy.below(next + 1);
         }
+        let trimmed = load.journal.with_trims(partition, |trims| trims.requested);
+        if next < trimmed {
+            session = load.journal.session();
+            next = trimmed;
+        }
         let op = load.journal.begin(partition, Request::Read { session, linearizable: true });
         let read = if entropy.below(2) == 0 {
             read_tail(&client, partition).await

@@ -1,12 +1,13 @@
 //! The load: clients that append and read, and record the results.
 
 mod administrator;
-mod backup_operator;
 mod conditional_producer;
 mod consumer;
+mod copies;
 mod group_member;
 mod intruder;
 mod linearizable_reader;
+mod operator;
 mod producer;
 mod transactions;
 
@@ -28,10 +29,10 @@ use varve_env::store::MemoryStores;
 use varve_env::telemetry::Telemetry;
 use varve_env::{Blocking, Entropy, Env, SeededEntropy, TaskSpawn};
 
-pub(super) use backup_operator::check_copies;
 pub(super) use consumer::read_replica;
+pub(super) use copies::check_copies;
 pub(super) use producer::probe;
-pub(super) use transactions::read_after_transactions;
+pub(super) use transactions::{probe_transaction, read_after_transactions};
 
 /// The hosts of clients.
 pub(super) const CLIENT_HOSTS: [&str; 2] = ["client-1", "client-2"];
@@ -56,7 +57,7 @@ pub(super) struct Load {
     members_done: Rc<Cell<usize>>,
     /// The final ends of the partitions, where consumers stop.
     ends: Rc<RefCell<BTreeMap<TopicPartition, u64>>>,
-    copies: Rc<RefCell<backup_operator::Copies>>,
+    operations: Rc<RefCell<operator::Operations>>,
 }
 
 impl Load {
@@ -77,7 +78,7 @@ impl Load {
             appending: Rc::default(),
             members_done: Rc::default(),
             ends: Rc::default(),
-            copies: Rc::default(),
+            operations: Rc::default(),
         }
     }
 
@@ -144,7 +145,8 @@ impl Load {
         }
         if host == 0 && self.plan.backs_up {
             let client = self.connect(102, BACKUP_OPERATOR).await?;
-            let operator = backup_operator::run(self.clone(), client, SeededEntropy::new(self.seed ^ 0x626B));
+            let load = self.clone();
+            let operator = async move { operator::Operator::new(&load, &client).run().await };
             tasks.spawn_local(self.clone().append_after(Duration::ZERO, operator));
         }
         if host == 1 {
@@ -214,6 +216,11 @@ impl Load {
             ..Env::real()
         }
     }
+}
+
+/// Selects a random item. There must be one.
+fn pick<'a, T>(entropy: &dyn Entropy, items: &'a [T]) -> &'a T {
+    &items[entropy.below(items.len() as u64) as usize]
 }
 
 /// Waits for a random time up to this limit, in milliseconds.

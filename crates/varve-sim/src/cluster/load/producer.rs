@@ -16,6 +16,8 @@ use varve_env::{Entropy, SeededEntropy};
 const WINDOW: usize = 24;
 /// Maximum pause between two records, in milliseconds.
 const PAUSE_MS_MAX: u64 = 60;
+/// The same in seeds with transactions, which have fewer faults and more other work.
+const MIXED_PAUSE_MS_MAX: u64 = 500;
 /// Maximum number of records without a pause.
 const BURST_MAX: u64 = 12;
 /// Longer than all faults, so that a failed record is a violation.
@@ -46,11 +48,12 @@ struct Session {
 
 pub(super) async fn run(load: Load, client: Client, partition: TopicPartition, entropy: Rc<SeededEntropy>) {
     let Some(mut session) = Session::open(&load.journal, &client, partition, &*entropy).await else { return };
+    let pause_ms_max = if load.plan.has_transactions() { MIXED_PAUSE_MS_MAX } else { PAUSE_MS_MAX };
     while !load.is_over() {
         for _ in 0..1 + entropy.below(BURST_MAX) {
             session.send().await;
         }
-        pause(&*entropy, PAUSE_MS_MAX).await;
+        pause(&*entropy, pause_ms_max).await;
     }
     session.finish().await;
 }

@@ -5,14 +5,12 @@ use super::producer::ending_of;
 use super::{CHECK_INTERVAL, TIMEOUT, new_record, note_failure, value_of};
 use crate::check::Ending;
 use crate::cluster::load::Load;
-use crate::cluster::plan::{INVOICES, ORDERS};
+use crate::cluster::plan::{COPY_GROUP, INVOICES, ORDERS};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 use varve_client::{Client, GroupConsumer, TransactionError, TransactionalProducer};
 use varve_env::{Entropy, SeededEntropy};
 
-/// The name of the group.
-pub(super) const GROUP: &str = "copiers";
 /// Maximum number of records in a transaction.
 const RECORDS_MAX: u64 = 12;
 /// A transaction is interrupted after a random time up to this limit, in milliseconds.
@@ -35,7 +33,7 @@ async fn run_member(
     name: &str,
     entropy: &SeededEntropy,
 ) -> Result<(), TransactionError> {
-    let mut consumer = client.group(GROUP).topics([ORDERS]).auto_commit(None).join().await?;
+    let mut consumer = client.group(COPY_GROUP).topics([ORDERS]).auto_commit(None).join().await?;
     let mut producer = client.transactional_producer(name).timeout(TIMEOUT).build().await?;
     let instance = load.journal.session();
     let mut result = Ok(());
