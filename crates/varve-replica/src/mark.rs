@@ -26,6 +26,8 @@ pub struct Mark {
     last_append_time: Timestamp,
     /// A version of the manifest in which compaction had not passed `stable_end`.
     version: u64,
+    /// The end of the compacted part in that version.
+    clean_end: Offset,
 }
 
 impl Mark {
@@ -47,6 +49,14 @@ pub struct MarkedLog {
     pub end: Offset,
     /// The estimated size of those records, in bytes.
     pub rest_bytes: u64,
+}
+
+impl MarkedLog {
+    /// Whether `log` has the whole compacted part. Otherwise compaction has also removed records after its `clean_end`.
+    #[must_use]
+    pub fn has_compacted_part(&self) -> bool {
+        self.mark.clean_end <= self.log.end()
+    }
 }
 
 /// Identifies the batch at an offset. Two states of a partition that have the same batch there have the same records
@@ -75,6 +85,7 @@ impl Partition {
             open: applied.transactions.open().map(|open| (open.producer, open.first_offset)).collect(),
             last_append_time: applied.last_append_time,
             version: applied.manifest.version(),
+            clean_end: applied.manifest.clean_end(),
         };
         let is_granted = self.group().archive_work.leases.grant(owner, term, mark.stable_end);
         if is_granted { Ok(mark) } else { Err(ArchiveWorkError::Interrupted) }
@@ -139,7 +150,7 @@ impl Partition {
         let archived_bytes = archived.fold(0, |sum, file| file.size_bytes.saturating_add(sum));
         let rest_bytes =
             archived_bytes.saturating_add(self.tail_bytes(manifest.end().max(log_start)..mark.end));
-        let mark = Mark { version: manifest.version(), ..mark.clone() };
+        let mark = Mark { version: manifest.version(), clean_end: manifest.clean_end(), ..mark.clone() };
         Ok(MarkedLog { end: mark.end, mark, log, rest_bytes })
     }
 

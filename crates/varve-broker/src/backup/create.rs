@@ -343,7 +343,9 @@ impl PartitionRun<'_> {
             self.uploaded.take_if(|uploaded| uploaded.last_batch.is_some());
         }
         let Plan { stored: mut files, mut uploads, end: stable_end } = {
-            let previous = self.uploaded.as_ref().filter(|_| is_same_history);
+            // The plan keeps previous files out of the compacted part, where they could bring back deleted keys. It knows
+            // that part only from the log.
+            let previous = self.uploaded.as_ref().filter(|_| is_same_history && marked.has_compacted_part());
             let previous = previous.map(|uploaded| uploaded.log.files()).unwrap_or_default();
             // A backup with a later cut may have written the progress.
             let previous = &previous[..previous.partition_point(|file| file.end <= mark.stable_end)];
@@ -445,5 +447,76 @@ fn estimate_bytes(upload: &Upload, marked: &MarkedLog) -> u64 {
             let all = marked.end.distance_from(marked.log.end()).unwrap_or_default().max(1);
             (u128::from(marked.rest_bytes) * u128::from(count) / u128::from(all)) as u64
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use varve_controller::{CleanupPolicy, DirtyRatio, TopicSettings};
+    use varve_replica::{Acks, CompactionLimits, Produce};
+    use varve_types::{BatchBuilder, Compression, Timestamp, TopicName};
+
+    use super::*;
+    use crate::BranchRequest;
+    use crate::local_topics::Replica;
+    use crate::test_cluster::{TestCluster, anyone, produce, until, within};
+    use crate::topics::NewTopic;
+
+    fn record_count(log: &ArchivedLog) -> u64 {
+        log.files().iter().map(|file| file.record_count).sum()
+    }
+
+    #[tokio::test]
+    async fn deleted_key_does_not_return_if_the_archive_grows_beyond_the_cut() {
+        let cluster = TestCluster::start(1).await;
+        let broker = cluster.any();
+        let store: StoreUrl = "s3://backups".parse().unwrap();
+        let progress = &watch::Sender::default();
+        let source = TopicName::new("accounts").unwrap();
+        let settings = TopicSettings {
+            cleanup_policy: Some(CleanupPolicy::Compact),
+            min_cleanable_dirty_ratio: DirtyRatio::new(0.0),
+            delete_retention_ms: Some(1),
+            segment_ms: Some(1),
+            ..TopicSettings::default()
+        };
+        let topic =
+            within(broker.topics.create(NewTopic { settings, ..NewTopic::named(source.clone()) })).await;
+        let target = topic.unwrap().partition(0).unwrap();
+        let find_leader = async || match broker.topics.local.partition(target.id())?.replica() {
+            Replica::Open(replica) => replica.progress().leader.map(|_| replica.clone()),
+            _ => None,
+        };
+        let replica = until("the partition has a leader", find_leader).await;
+        let write = async |key: &[u8], value: Option<&[u8]>| {
+            let mut batch = BatchBuilder::new(Compression::None);
+            batch.push(Timestamp::new(0), Some(key), value, &[]).unwrap();
+            let request = Produce { batch: batch.build().unwrap(), ..produce(b"", Acks::Quorum) };
+            within(broker.produce(&anyone(), &target, request)).await.unwrap();
+        };
+
+        write(b"deleted", Some(b"value")).await;
+        within(broker.create_backup(&anyone(), &store, &TopicSelection::default(), progress)).await.unwrap();
+        write(b"deleted", None).await;
+        write(b"kept", Some(b"value")).await;
+        until("the deletion has expired", async || {
+            drop(replica.compact(&target.topic.settings.compaction, &CompactionLimits::default()).await);
+            let log = replica.archived_log().await.ok()?;
+            (log.clean_end().get() == 3 && record_count(&log) == 1).then_some(())
+        })
+        .await;
+
+        let cut = within(Cut::take(broker, &|_| true, GroupOffsets::Excluded)).await.unwrap();
+        write(b"later", Some(b"value")).await;
+        let name = TopicName::new("branch").unwrap();
+        let request = BranchRequest { source, name, at: None, retention_ms: None };
+        within(broker.branch_topic(&anyone(), request, progress)).await.unwrap();
+
+        let lease = Lease::for_backup(broker, &store).await.unwrap();
+        let repository = lease.repository();
+        let files = Mutex::new(StoredFiles::list(repository).await.unwrap());
+        let run = Run { broker, repository, lease: &lease, progress, files, failures: Mutex::default() };
+        let (_, log) = &within(run.back_up_partitions(&cut)).await.unwrap()[&target.id()];
+        assert_eq!((log.end().get(), record_count(log)), (3, 1));
     }
 }
