@@ -115,6 +115,14 @@ struct Catalog {
     warnings: Vec<String>,
 }
 
+impl Catalog {
+    /// Adds the users of a later backup than before, except those whose passwords were set after the time.
+    fn add_users(&mut self, mut users: BTreeMap<String, User>, at: Option<Timestamp>) {
+        users.retain(|_, user| at.is_none_or(|at| user.password_set_ms <= at));
+        self.users.append(&mut users);
+    }
+}
+
 /// A topic to restore.
 #[derive(Debug)]
 struct PlannedTopic {
@@ -238,7 +246,7 @@ impl Restore<'_> {
             for id in neighbours(&ids, *at) {
                 let Description { topics, failed, excluded, users, policy, .. } =
                     self.repository.description(Some(id)).await?;
-                catalog.users = users;
+                catalog.add_users(users, *at);
                 if selection.is_all() {
                     catalog.policy = policy;
                     let existing = topics.into_iter().filter(|saved| saved.may_have_records_at(*at));
@@ -710,6 +718,19 @@ fn neighbours(ids: &[String], at: Option<Timestamp>) -> &[String] {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_restore_to_a_time_has_no_later_users_or_passwords() {
+        let users = |set: &[(&str, i64)]| -> BTreeMap<String, User> {
+            let user = |time| User { password_set_ms: Timestamp::new(time), ..User::default() };
+            set.iter().map(|(name, time)| ((*name).to_owned(), user(*time))).collect()
+        };
+        let at = Some(Timestamp::new(20));
+        let mut catalog = Catalog::default();
+        catalog.add_users(users(&[("changed", 1), ("deleted", 1), ("taken-over", 1)]), at);
+        catalog.add_users(users(&[("changed", 20), ("intruder", 21), ("new", 15), ("taken-over", 21)]), at);
+        assert_eq!(catalog.users, users(&[("changed", 20), ("deleted", 1), ("new", 15), ("taken-over", 1)]));
+    }
 
     #[test]
     fn a_whole_restore_has_the_topics_of_the_backups_next_to_its_time() {
