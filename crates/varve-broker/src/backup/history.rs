@@ -39,13 +39,6 @@ impl Version {
         let counts = self.saved.partitions.iter().map(|saved| length(saved.log_start..saved.end));
         counts.fold(0, u64::saturating_add)
     }
-
-    fn has_retention(&self) -> bool {
-        let settings = &self.saved.settings;
-        let defaults = &self.backup.defaults;
-        settings.retention_ms.unwrap_or(defaults.retention_ms) > 0
-            || settings.retention_bytes.unwrap_or(defaults.retention_bytes) > 0
-    }
 }
 
 /// The versions of the topics with one name that matter for a time. Without a time, all backups are before it.
@@ -131,6 +124,18 @@ impl Contents {
         records.fold(ImportedRecords::default(), ImportedRecords::merge)
     }
 
+    /// Whether retention can have deleted some of these records until `time`.
+    fn may_have_expired(&self, time: Timestamp) -> bool {
+        let settings = &self.version.saved.settings;
+        let defaults = &self.version.backup.defaults;
+        if settings.retention_bytes.unwrap_or(defaults.retention_bytes) > 0 {
+            return true;
+        }
+        let retention_ms = settings.retention_ms.unwrap_or(defaults.retention_ms);
+        let Some((first, _)) = self.records().times else { return false };
+        retention_ms > 0 && first.get().saturating_add_unsigned(retention_ms) <= time.get()
+    }
+
     /// The warning if another candidate has records that these lack.
     pub(super) fn compare_candidate(&self, other: &Self) -> Option<String> {
         if self.version.identity() != other.version.identity() {
@@ -148,13 +153,15 @@ impl Contents {
     }
 
     /// The warning if a version that is no candidate has more records: from before a trim, or of another topic with this
-    /// name. The size of a topic with retention varies, so it has to be less than half.
+    /// name. If retention can explain the difference, less than half has to be left.
     pub(super) fn compare_other(&self, other: &Self) -> Option<String> {
         let own_count = self.record_count();
         let other_count = other.record_count();
         let is_same_topic = self.version.identity() == other.version.identity();
         let is_only_compacted = is_same_topic && self.count_lacking(other) == 0;
-        let is_usual = is_same_topic && other.version.has_retention() && own_count >= other_count / 2;
+        let is_usual = is_same_topic
+            && other.may_have_expired(self.version.backup.started)
+            && own_count >= other_count / 2;
         if other_count <= own_count || is_only_compacted || is_usual {
             return None;
         }
@@ -325,5 +332,19 @@ mod tests {
         check(&trimmed(100), None, "3000", 900, Some("backup 1000 has 1000, before a trim"));
         check(&trimmed(100).map(with_retention), None, "3000", 900, None);
         check(&trimmed(990).map(with_retention), Some(2500), "3000", 10, Some("backup 1000 has 1000"));
+    }
+
+    #[test]
+    fn a_small_trim_is_reported_unless_retention_can_explain_it() {
+        let trimmed = |retention_ms, retention_bytes| {
+            [version(1000, 0..1000), version(2000, 100..1000)].map(|mut version| {
+                version.saved.settings =
+                    TopicSettings { retention_ms, retention_bytes, ..TopicSettings::default() };
+                version
+            })
+        };
+        check(&trimmed(Some(2001), None), None, "2000", 900, Some("backup 1000 has 1000, before a trim"));
+        check(&trimmed(Some(1900), None), None, "2000", 900, None);
+        check(&trimmed(Some(2001), Some(1)), None, "2000", 900, None);
     }
 }
