@@ -81,7 +81,7 @@ pub(crate) struct Cli {
 /// How much a command writes to standard error.
 #[derive(Debug, Clone, Copy, Args)]
 pub(crate) struct Verbosity {
-    /// Print only errors to standard error
+    /// Print no progress or status messages
     #[arg(short, long, global = true, conflicts_with = "verbose", display_order = 1000)]
     pub(crate) quiet: bool,
     /// Print debug logs to standard error (-vv for more)

@@ -379,6 +379,11 @@ pub(crate) fn print_error(message: &str, hint: Option<&str>) {
     }
 }
 
+/// Prints a warning to standard error, on one line.
+pub(crate) fn print_warning(message: &str) {
+    let _ = writeln!(stderr(), "warning: {}", one_line(message));
+}
+
 /// Escapes control characters, so that text from elsewhere stays on one line and cannot control the terminal.
 pub(crate) fn one_line(text: &str) -> String {
     escape(text.as_bytes(), &[])

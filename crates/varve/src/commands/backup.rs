@@ -25,7 +25,7 @@ use crate::cli::{ConnectArgs, Verbosity, topic_name};
 use crate::config::settings::REPLICATION_FACTOR_MAX;
 use crate::failure::{Exit, Failure, exit_code};
 use crate::output::Column::{Number, Text};
-use crate::output::{Format, Output, Table, any_format, or_dash, print_error, table_or_json};
+use crate::output::{Format, Output, Table, any_format, or_dash, print_error, print_warning, table_or_json};
 use crate::text::{
     count, human_bytes, human_count, human_duration, number_in, parse_duration, plural, similar_name,
 };
@@ -599,7 +599,7 @@ pub(crate) async fn restore(args: RestoreArgs, verbosity: Verbosity) -> Result<(
              archive` shows that nothing is left to restore",
         );
     }
-    print_warnings(&restored.warnings, verbosity);
+    print_warnings(&restored.warnings);
     let hint =
         "the same command continues the restore; --topic TOPIC --backup ID takes a topic from another backup";
     report_failures("restore", &restored.failures, hint).and(printed)
@@ -738,7 +738,7 @@ pub(crate) async fn branch(args: BranchArgs, verbosity: Verbosity) -> Result<(),
         let shared = human_bytes(branched.shared_bytes);
         out.line(&format!("created topic {name} ({partitions}), which shares {shared} with {source}"))
     })?;
-    print_warnings(&branched.warnings, verbosity);
+    print_warnings(&branched.warnings);
     Ok(())
 }
 
@@ -830,8 +830,9 @@ fn show_progress(bar: &ProgressBar, partitions: (u64, u64), bytes: (u64, u64)) {
     bar.set_message(message);
 }
 
-fn print_warnings(warnings: &[String], verbosity: Verbosity) {
-    warnings.iter().for_each(|warning| verbosity.status(&format!("warning: {warning}")));
+/// Ignores `--quiet`: nothing else shows that a restore or a branch has fewer records than expected.
+fn print_warnings(warnings: &[String]) {
+    warnings.iter().for_each(|warning| print_warning(warning));
 }
 
 /// Converts the error of a request that reads backups. Damage is then in the store, not on a server.
