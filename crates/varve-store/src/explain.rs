@@ -60,7 +60,7 @@ fn of_directory(action: Action, error: &Error) -> (StoreErrorKind, String) {
             "mount the directory writable; with systemd, add it to ReadWritePaths= of the server's unit",
         ),
         Some(ErrorKind::NotADirectory) => (Invalid, "a part of the path is a file"),
-        Some(ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => (Unavailable, "free some space"),
+        Some(ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => (Denied, "free some space"),
         _ => (Unavailable, "check the file system and its mount"),
     };
     (class, format!("{}; {advice}", root_cause(error)))
@@ -105,7 +105,7 @@ fn of_bucket(action: Action, error: &Error) -> (StoreErrorKind, String) {
         (_, "InvalidAccessKeyId" | "SignatureDoesNotMatch" | "InvalidToken" | "ExpiredToken") | (401, _) => {
             (Denied, format!("the store does not accept the server's credentials; check {VARIABLES}"))
         }
-        (507, _) | (_, "QuotaExceeded") => (Unavailable, "the store is full; free some space".to_owned()),
+        (507, _) | (_, "QuotaExceeded") => (Denied, "the store is full; free some space".to_owned()),
         (403, _) => (
             Denied,
             "access is denied; allow the server to read, write, list and delete objects there".to_owned(),

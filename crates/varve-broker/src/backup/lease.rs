@@ -307,7 +307,7 @@ async fn maintain(
     }
 }
 
-/// The lease of a running restore, unless the servers may only read the store.
+/// The lease of a running restore, unless the store rejects writes: it is read-only or full.
 #[derive(Debug)]
 pub(super) struct RestoreLease(Option<Lease>);
 
@@ -332,7 +332,7 @@ impl RestoreLease {
     }
 
     /// Holds these backups until the topics of the restore have copied their files. Call it before they are created.
-    /// Returns a warning if the store is read-only.
+    /// Returns a warning if the store rejects writes.
     ///
     /// # Errors
     /// The errors of a store, also if the lease of the restore is lost.
@@ -344,16 +344,20 @@ impl RestoreLease {
         if backups.is_empty() {
             return Ok(None);
         }
-        let Some(Lease { repository, .. }) = &self.0 else {
-            return Ok(Some(
-                "the servers may not write to the store, so no lease protects this backup: do not prune it until \
-                 `varve cluster archive` shows that nothing is left to restore"
-                    .to_owned(),
-            ));
-        };
-        let key = Purpose::Copy.new_key(broker, broker.stores.timing().copy_lease);
-        repository.put(&key, encode_json(&Owner::new(broker, repository.url(), backups))).await?;
-        Ok(None)
+        if let Some(Lease { repository, .. }) = &self.0 {
+            let key = Purpose::Copy.new_key(broker, broker.stores.timing().copy_lease);
+            match repository.put(&key, encode_json(&Owner::new(broker, repository.url(), backups))).await {
+                Ok(()) => return Ok(None),
+                // The lease of the restore may have taken the last free space.
+                Err(error) if error.reason == Reason::StoreRejected => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(Some(
+            "the store is read-only or full, so no lease protects this backup: do not prune it until \
+             `varve cluster archive` shows that nothing is left to restore"
+                .to_owned(),
+        ))
     }
 
     /// As [`Lease::release`].

@@ -149,9 +149,9 @@ pub struct StoreError {
 pub enum StoreErrorKind {
     /// The object does not exist.
     NotFound,
-    /// The credentials are missing or wrong, or lack a permission.
+    /// The credentials are missing or wrong, or lack a permission; or the store is full.
     Denied,
-    /// The store is unreachable, slow, full or failing. A later attempt may succeed.
+    /// The store is unreachable, slow or failing. A later attempt may succeed.
     Unavailable,
     /// The object does not have the expected content.
     Corrupt,
