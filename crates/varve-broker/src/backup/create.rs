@@ -49,7 +49,7 @@ impl Broker {
     /// cluster's last backup.
     ///
     /// # Errors
-    /// `PERMISSION_DENIED`; `STORE_REJECTED`; `STORE_UNAVAILABLE`; `CHANGE_REFUSED` during a long prune; if a consumer group
+    /// `PERMISSION_DENIED`; `STORE_REJECTED`; `STORE_UNAVAILABLE`; if a consumer group
     /// or a coordinator of transactions is unavailable; the error of the first topic if all fail.
     pub async fn create_backup(
         &self,

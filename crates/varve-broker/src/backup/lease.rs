@@ -18,7 +18,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 use varve_env::spawn_task;
 use varve_env::store::{StoreKind, StoreUrl};
 use varve_replica::Place;
@@ -179,7 +179,7 @@ impl Lease {
     /// Tries the store from all servers, and takes the lease of a backup. Waits for a running prune.
     ///
     /// # Errors
-    /// `CHANGE_REFUSED` if the prune does not end in time; `STORE_REJECTED`; `STORE_UNAVAILABLE`.
+    /// `STORE_REJECTED`; `STORE_UNAVAILABLE`.
     pub(super) async fn for_backup(broker: &Broker, url: &StoreUrl) -> Result<Self, ApiError> {
         // A single server has no other one to compare its directory with.
         let had_backup = broker.view.state().last_backup().is_some_and(|last| last.store == url.as_str());
@@ -265,15 +265,11 @@ impl Lease {
         Ok(others)
     }
 
-    /// Waits until no prune runs, for long enough that the lease of a stopped server expires. No prune begins meanwhile.
+    /// Waits until no prune runs, however long that takes. The lease of a stopped server expires, and no prune begins meanwhile.
     async fn wait_for_prunes(self, broker: &Broker) -> Result<Self, ApiError> {
         let duration = broker.stores.timing().request_lease;
-        let deadline = Instant::now() + 2 * duration;
         let mut is_logged = false;
         while let Some(prune) = self.others().await?.iter().find(|other| other.purpose == Purpose::Prune) {
-            if Instant::now() >= deadline {
-                return Err(prune.refusal(&self.repository).await);
-            }
             if !std::mem::replace(&mut is_logged, true) {
                 tracing::info!(store = self.store.url, lease = prune.key, "waiting for a prune");
             }
