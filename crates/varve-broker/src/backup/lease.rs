@@ -410,6 +410,16 @@ struct CopyLeases<'a> {
     copied: BTreeSet<PartitionId>,
 }
 
+/// Whether a restored partition has copied its files.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum CopyState {
+    Copied,
+    /// A file is only in the backup.
+    Copying,
+    /// The topic is incomplete, or the partition has no leader.
+    Unknown,
+}
+
 impl<'a> CopyLeases<'a> {
     fn new(broker: &'a Broker) -> Self {
         Self { broker, stores: BTreeSet::new(), copied: BTreeSet::new() }
@@ -421,8 +431,8 @@ impl<'a> CopyLeases<'a> {
         if view.controller_leader() == Some(view.this()) {
             let needed = self.needed_stores().await;
             for address in self.stores.clone() {
-                if needed.contains(&address) {
-                    problem = self.renew_in(&address).await.err().or(problem);
+                if let Some(state) = needed.get(&address) {
+                    problem = self.renew_in(&address, *state).await.err().or(problem);
                 } else if let Err(error) = self.release_in(&address).await {
                     // The store may have been given up since.
                     tracing::info!(%error, "the leases of restored topics are left to expire");
@@ -450,34 +460,44 @@ impl<'a> CopyLeases<'a> {
         uncopied.filter_map(with_address).collect()
     }
 
-    /// The stores from which a partition may still have to copy a file.
-    async fn needed_stores(&mut self) -> BTreeSet<String> {
+    /// The stores from which a partition may still have to copy a file, each with the state of the first such partition.
+    async fn needed_stores(&mut self) -> BTreeMap<String, CopyState> {
         let state = self.broker.view.state();
         self.copied.retain(|id| state.partition_name(*id).is_some());
-        let mut needed = BTreeSet::new();
-        for (target, address) in self.uncopied() {
+        let mut uncopied = self.uncopied();
+        // A topic can stay incomplete for ever, and must not hide the state of the others.
+        uncopied.sort_by_key(|(target, _)| target.topic.definition.is_incomplete);
+        let mut needed = BTreeMap::new();
+        for (target, address) in uncopied {
             self.stores.insert(address.clone());
-            if !needed.contains(&address) && self.has_copied(&target).await {
+            if needed.contains_key(&address) {
+                continue;
+            }
+            let copy_state = self.copy_state(&target).await;
+            if copy_state == CopyState::Copied {
                 self.copied.insert(target.id());
             } else {
-                needed.insert(address);
+                needed.insert(address, copy_state);
             }
         }
         needed
     }
 
-    async fn has_copied(&self, target: &TopicPartition) -> bool {
+    async fn copy_state(&self, target: &TopicPartition) -> CopyState {
         if target.topic.definition.is_incomplete {
-            return false;
+            return CopyState::Unknown;
         }
-        let log = LeaderArchive::new(self.broker, target).archived_log().await;
-        log.is_ok_and(|log| log.files().iter().all(|file| file.place != Place::Backup))
+        match LeaderArchive::new(self.broker, target).archived_log().await {
+            Ok(log) if log.files().iter().any(|file| file.place == Place::Backup) => CopyState::Copying,
+            Ok(_) => CopyState::Copied,
+            Err(_) => CopyState::Unknown,
+        }
     }
 
-    async fn renew_in(&self, address: &str) -> Result<(), ApiError> {
+    async fn renew_in(&self, address: &str, state: CopyState) -> Result<(), ApiError> {
         let repository = Repository::open(self.broker, &address.parse().map_err(store_error)?)?;
         let own = self.own(&repository, ListedLease::all(&repository).await?).await?;
-        if own.is_empty() {
+        if own.is_empty() && state == CopyState::Copying {
             let message =
                 format!("this cluster has no lease in {address}: do not prune there until they are copied");
             return Err(ApiError::new(Reason::StoreRejected, message));
