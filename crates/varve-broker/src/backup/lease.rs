@@ -760,6 +760,18 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn prune_names_the_backup_that_it_keeps_because_newer_ones_are_partial() {
+        let cluster = cluster_with_record().await;
+        let old = back_up(&cluster).await.unwrap();
+        let partial = TopicSelection { excluded: [TOPIC.to_owned()].into(), ..TopicSelection::default() };
+        within(cluster.any().create_backup(&anyone(), &url(), &partial, &watch::Sender::default()))
+            .await
+            .unwrap();
+        let expected = format!("kept backup {old} for topics that all newer backups lack: {TOPIC}");
+        assert_eq!(prune(&cluster, None).await.unwrap().retained, [expected]);
+    }
+
+    #[tokio::test]
     async fn backups_of_another_cluster_are_only_pruned_on_request() {
         let (cluster, old) = cluster_with_old_backup().await;
         let other = TestCluster::start_beside(&cluster, OTHER_CLUSTER).await;

@@ -13,7 +13,7 @@ use varve_types::{ApiError, Reason};
 use super::lease::{Lease, held_backups};
 use super::repository::{DAMAGED, Description, FILES, LOGS, OBJECTS_AT_ONCE, PROGRESS, Repository, Uploaded};
 use crate::access::RequestContext;
-use crate::backup::BackupsPruned;
+use crate::backup::{BackupsPruned, enumerate};
 use crate::broker::Broker;
 
 /// Logs that are read at the same time. They are small, and each backup can have one for each partition.
@@ -111,10 +111,16 @@ async fn find_garbage(
     let mut needed_files = BTreeSet::new();
     for id in repository.ids().await?.iter().rev() {
         let description = repository.description(Some(id)).await?;
-        let is_newest = newest.add(&description);
+        let is_newest = !newest.lacking.contains_key(&description.cluster);
+        let only_here = newest.add(&description);
         let spared = spared.entry(description.cluster.clone()).or_default();
         if !is_newest && description.started.get() <= expired_ms {
-            if description.cluster != cluster {
+            if !only_here.is_empty() {
+                let names = enumerate(only_here);
+                report
+                    .retained
+                    .push(format!("kept backup {id} for topics that all newer backups lack: {names}"));
+            } else if description.cluster != cluster {
                 *spared += 1;
             } else if let Some(owner) = held.get(id) {
                 report.retained.push(format!("kept backup {id} for {owner}"));
@@ -188,17 +194,13 @@ struct NewestBackups {
 }
 
 impl NewestBackups {
-    /// Adds an older backup than all that were added. Returns whether it never expires.
-    fn add(&mut self, description: &Description) -> bool {
+    /// Adds an older backup than all that were added. Returns its topics that all newer backups of its cluster lack.
+    fn add(&mut self, description: &Description) -> Vec<String> {
         let Some(lacking) = self.lacking.get_mut(&description.cluster) else {
             self.lacking.insert(description.cluster.clone(), description.lacking_topics().cloned().collect());
-            return true;
+            return Vec::new();
         };
-        let count_before = lacking.len();
-        for topic in &description.topics {
-            lacking.remove(&topic.name);
-        }
-        lacking.len() < count_before
+        description.topics.iter().filter_map(|topic| lacking.take(&topic.name)).collect()
     }
 }
 
