@@ -24,8 +24,8 @@ const STEP_BYTES: usize = 1024 * 1024;
 const DOWNLOAD_BYTES: u64 = 8 * 1024 * 1024;
 /// The largest file that is loaded. Compaction can make a file larger than [`FILE_BYTES_MAX`].
 const LOADED_BYTES_MAX: u64 = 4 * FILE_BYTES_MAX;
-/// The time between two moves of less than a full file grows by this much with each file of the partition. A partition
-/// with few records then needs 16 years to reach [`FILES_MAX`].
+/// The time between two uploads of less than a full file grows by this much with each file that the partition has in the
+/// store, where files are never merged. A partition with few records then needs 16 years to reach [`FILES_MAX`].
 const SMALL_FILE_DELAY_MS: u64 = 10_000;
 
 /// Where the files of a partition belong.
@@ -92,8 +92,9 @@ impl Partition {
             };
             let size_bytes = file.entry.size_bytes;
             self.add_to_manifest(&turn, file, place).await?;
-            *self.group().archive_work.last_move.lock().unwrap_or_else(PoisonError::into_inner) =
-                Some(Instant::now());
+            if place == in_store {
+                *self.last_upload() = Some(Instant::now());
+            }
             Ok(Some(size_bytes))
         };
         self.group().in_background(moving).await
@@ -270,6 +271,10 @@ impl Partition {
         Ok(entry)
     }
 
+    fn last_upload(&self) -> MutexGuard<'_, Option<Instant>> {
+        self.group().archive_work.last_upload.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn failed_move_end(&self) -> MutexGuard<'_, Option<Offset>> {
         self.group().archive_work.failed_move_end.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -315,26 +320,35 @@ impl Partition {
         let kept_bytes_of_files = kept.clone().fold(0, |sum, file| file.size_bytes.saturating_add(sum));
         let kept_bytes = kept_bytes_of_files.saturating_add(self.tail_bytes(tail.clone()));
         let excess_bytes = local_bytes.map_or(0, |limit| kept_bytes.saturating_sub(limit));
-        if kept_bytes_of_files > 0 {
-            let Some(oldest) = kept.clone().find(|file| file.end > from) else { return Ok(None) };
-            let is_due = Some(oldest.last_append_time) <= expired || oldest.size_bytes <= excess_bytes;
-            return Ok(if is_due { Some(Move::ToStore(*oldest)) } else { to_disks });
-        }
-
         let mut due = tail.start..tail.start;
         if let Some(expired) = expired.filter(|_| !tail.is_empty()) {
             due.end = self.tail_end_at(expired).await?;
         }
-        let expired_bytes = self.tail_bytes(due.clone());
+        let is_expired = |file: &FileEntry| Some(file.last_append_time) <= expired;
+        let expired_files = kept.clone().filter(|file| is_expired(file));
+        let expired_bytes =
+            expired_files.fold(self.tail_bytes(due.clone()), |sum, file| file.size_bytes.saturating_add(sum));
+
+        let stored_files = files.len() - kept.clone().count();
+        let delay = Duration::from_millis(segment_ms.min(SMALL_FILE_DELAY_MS) * stored_files as u64);
+        let may_upload = excess_bytes.max(expired_bytes) >= FILE_BYTES_MAX
+            || self.last_upload().is_none_or(|last_upload| last_upload.elapsed() >= delay);
+        if kept_bytes_of_files > 0 {
+            let Some(oldest) = kept.clone().find(|file| file.end > from) else { return Ok(None) };
+            let is_due = is_expired(oldest) || oldest.size_bytes <= excess_bytes;
+            // Small files are merged while they wait. A large one gains nothing from that.
+            let is_large = oldest.size_bytes >= FILE_BYTES_MAX / 2;
+            return Ok(if is_due && (may_upload || is_large) {
+                Some(Move::ToStore(*oldest))
+            } else {
+                to_disks
+            });
+        }
         let (due, bytes_max) = match excess_bytes > expired_bytes {
             true => (tail, excess_bytes.min(FILE_BYTES_MAX)),
             false => (due, FILE_BYTES_MAX),
         };
-        let delay = Duration::from_millis(segment_ms.min(SMALL_FILE_DELAY_MS) * files.len() as u64);
-        let last_move = *self.group().archive_work.last_move.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_worth_a_file = excess_bytes.max(expired_bytes) >= FILE_BYTES_MAX
-            || last_move.is_none_or(|last_move| last_move.elapsed() >= delay);
-        Ok((!due.is_empty() && is_worth_a_file).then_some(Move::TailToStore(due, bytes_max)))
+        Ok((!due.is_empty() && may_upload).then_some(Move::TailToStore(due, bytes_max)))
     }
 
     /// The end of the stable records in the tail whose append time is at most `time`.

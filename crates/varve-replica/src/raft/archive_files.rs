@@ -62,8 +62,8 @@ pub(crate) struct ArchiveWork {
     pub(crate) pass_progress: Mutex<Option<f64>>,
     /// The deleted records that are still on the disks, as far as this replica has seen them as the leader.
     pub(crate) pending_erasure: Mutex<Option<PendingErasure>>,
-    /// When this replica has last moved a file.
-    pub(crate) last_move: Mutex<Option<Instant>>,
+    /// When this replica has last moved a file to the cluster's store.
+    pub(crate) last_upload: Mutex<Option<Instant>>,
     /// The end of the last file that could not be read for a move. The files after it have their turn first.
     pub(crate) failed_move_end: Mutex<Option<Offset>>,
     /// Held by the one operation that may propose changes of the manifest.

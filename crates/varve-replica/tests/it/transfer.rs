@@ -1,7 +1,8 @@
 //! Archive files on their way between the disks and the stores: remote storage, backups, restores and branches.
 
 use crate::archive::{
-    BATCH_RECORDS, BATCHES, Record, SEGMENT_BYTES, Scenario, archive_files, from_offset, read_all, tail_bytes,
+    BATCH_RECORDS, BATCHES, POLICY, Record, SEGMENT_BYTES, Scenario, archive_files, from_offset, read_all,
+    tail_bytes,
 };
 use crate::cluster::{START_MS, retry, until};
 use crate::fixture::within;
@@ -11,8 +12,8 @@ use varve_env::ManualClock;
 use varve_env::disk::{Disk, FaultyDisk};
 use varve_env::store::{MemoryStores, ObjectStore, StoreFaults, StoreUrl, Stores};
 use varve_replica::{
-    ArchiveWorkError, ArchivedLog, FileStores, Isolation, LEASE_TIME, LeaseOwner, Mark, MarkedLog, Newest,
-    Partition, PlacePolicy, ReadError, Start,
+    ArchiveWorkError, ArchivedLog, CompactionLimits, FileStores, Isolation, LEASE_TIME, LeaseOwner, Mark,
+    MarkedLog, Newest, Partition, PlacePolicy, ReadError, Start,
 };
 use varve_storage::BoundedRead;
 use varve_types::{Limits, NodeId, Offset, Timestamp};
@@ -493,6 +494,31 @@ async fn the_small_files_of_branches_are_merged_and_keep_no_trimmed_values() {
     assert_eq!(scenario.leader().await.status().archive.files, 12);
     scenario.assert_disks_keep_only(&from_offset(&scenario.model, start), false).await;
     assert!(scenario.leader().await.status().archive.files <= 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_small_files_of_branches_are_merged_before_they_move_to_the_store() {
+    const BRANCHES: usize = 12;
+    let buckets = Buckets::new();
+    let mut scenario = buckets.scenario().await;
+    let leader = scenario.leader().await;
+    let segment_ms = 10_000;
+    let policy = PlacePolicy::Remote { local_ms: None, local_bytes: Some(0), segment_ms };
+    for _ in 0..BRANCHES {
+        scenario.append(vec![("key".to_owned(), false)]).await;
+        scenario.archive(None).await;
+        scenario.move_all(&policy).await;
+        within(leader.tidy_archive(&POLICY, &CompactionLimits::default())).await.unwrap();
+    }
+    let files = leader.status().archive.files;
+    assert!(files <= BRANCHES / 2, "{files} files");
+
+    for stored_files in 1..files {
+        scenario.pass_time(segment_ms * stored_files as u64).await;
+        scenario.move_all(&policy).await;
+    }
+    assert_eq!(leader.status().archive.size_bytes, 0);
+    scenario.assert_all_read(&scenario.model).await;
 }
 
 #[tokio::test(start_paused = true)]
