@@ -1,7 +1,8 @@
 //! A partition as one sequence of records, although it has two parts: the archive, and the tail after it.
 //!
 //! Offsets below the end of the applied manifest are always read from the archive, even while the tail still has them.
-//! A reader could otherwise find an old value in the tail, and miss its deletion in the archive.
+//! A reader could otherwise find an old value in the tail, and miss its deletion in the archive. It could also find
+//! aborted records: the replica forgets their transactions when it applies the manifest.
 //!
 //! A file of the archive is on the disk or in a store. Functions that block never wait for a store: they fail with
 //! [`ReadError::NotCached`], and their caller loads what they lack (`remote_cache.rs`).
@@ -150,8 +151,8 @@ impl Partition {
                     return Ok(Some(found));
                 }
             }
-            let end = self.progress().end(isolation);
-            let found = self.log().offset_at_create_time(time, end, &self.group().applied_transactions().0);
+            let tail = manifest.end().max(log_start)..self.progress().end(isolation);
+            let found = self.log().offset_at_create_time(time, tail, &self.group().applied_transactions().0);
             found.map_err(|error| self.tail_error(log_start, error))
         })
     }
@@ -163,8 +164,8 @@ impl Partition {
     /// As for [`Partition::offset_at_create_time`].
     pub fn max_create_time(&self, isolation: Isolation) -> Result<Option<TimestampedOffset>, ReadError> {
         self.search(|manifest, log_start| {
-            let end = self.progress().end(isolation);
-            let in_tail = self.log().max_create_time(end, &self.group().applied_transactions().0);
+            let tail = manifest.end().max(log_start)..self.progress().end(isolation);
+            let in_tail = self.log().max_create_time(tail, &self.group().applied_transactions().0);
             let mut best = in_tail.map_err(|error| self.tail_error(log_start, error))?;
             let rank = |found: &TimestampedOffset| (found.create_time, Reverse(found.offset));
             // The manifest has an upper bound for each file, because only a part of a file may count.
@@ -298,7 +299,10 @@ impl Partition {
                     return Ok(Some(found));
                 }
             }
-            self.log().offset_at_time(time).map_err(|error| self.tail_error(log_start, error))
+            let found = self.log().offset_at_time(time).map_err(|error| self.tail_error(log_start, error))?;
+            // Append times never decrease, so the records after a match also match.
+            let found = found.map(|found| found.max(manifest.end()).max(log_start));
+            Ok(found.filter(|found| *found < self.log().next_offset()))
         })
     }
 

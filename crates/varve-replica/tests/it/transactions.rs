@@ -12,7 +12,7 @@ use varve_env::disk::FaultyDisk;
 use varve_env::store::{MemoryStores, ObjectStore, Stores};
 use varve_replica::{
     ArchivedLog, CompactionLimits, FileStores, Isolation, Newest, Partition, PlacePolicy, Produce,
-    ProduceError,
+    ProduceError, ReadError,
 };
 use varve_storage::{BoundedRead, TransactionLimits};
 use varve_types::TransactionOutcome::{Abort, Commit};
@@ -483,6 +483,30 @@ async fn a_search_by_time_finds_no_marker_and_no_aborted_record() {
         }
         scenario.compact().await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_search_by_time_finds_no_aborted_record_on_a_follower_that_lacks_its_file() {
+    let mut scenario = Scenario::new().await;
+    let late = Timestamp::new(2 * START_MS);
+    let mut aborted = BatchBuilder::new(Compression::None);
+    aborted.producer(ProducerId::new(1), ProducerEpoch::new(0), Sequence::new(0));
+    aborted.transactional(true);
+    aborted.push(late, Some(b"a"), None, &[]).unwrap();
+    scenario.try_send(aborted.build().unwrap(), Some(1)).await.unwrap();
+    scenario.end(1, 1, Abort).await;
+    scenario.send_plain("b").await;
+
+    let leader = scenario.0.leader().await;
+    let (_, node) = scenario.0.nodes.iter().find(|(id, _)| **id != leader).unwrap();
+    node.peers.set_archive_rate(1);
+    let follower = node.partition.clone();
+    scenario.compact().await;
+    until("the follower lacks the file", || (follower.status().archive.missing_files == 1).then_some(()))
+        .await;
+    assert_eq!(follower.offset_at_create_time(late, Isolation::ReadCommitted).unwrap(), None);
+    let latest = follower.max_create_time(Isolation::ReadCommitted);
+    assert!(matches!(latest, Err(ReadError::Missing { .. })), "{latest:?}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -8,6 +8,7 @@ use super::state::LogState;
 use crate::sparse_index::{ANY_CREATE_TIME, EntryRange, INDEX_INTERVAL_BYTES};
 use crate::{Damage, Entry, EntryKind, ReadError, TimestampedOffset, Transactions};
 use std::cmp::Reverse;
+use std::ops::Range;
 use std::sync::Arc;
 use varve_types::{BatchError, Limits, Offset, Timestamp};
 
@@ -80,17 +81,18 @@ impl Search {
 }
 
 impl LogInner {
-    /// Finds a record before offset `before`.
+    /// Finds a record among those of these offsets that the tail has.
     pub(super) fn find_by_create_time(
         self: &Arc<Self>,
         wanted: Wanted,
-        before: Offset,
+        offsets: Range<Offset>,
         transactions: &Transactions,
     ) -> Result<Option<TimestampedOffset>, ReadError> {
         let (mut search, segments) = {
             let state = self.lock();
             let transactions = transactions.clone();
-            let search = Search { wanted, start: state.tail_start, end: before, transactions, best: None };
+            let start = offsets.start.max(state.tail_start);
+            let search = Search { wanted, start, end: offsets.end, transactions, best: None };
             let segments = (0..state.segments.all().len()).map(|place| state.segment_range(place));
             let segments = search.candidates(segments);
             (search, segments)

@@ -29,6 +29,7 @@ use bytes::Bytes;
 use create_time::Wanted;
 use recover::RecoveredLog;
 use std::fmt;
+use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -415,32 +416,32 @@ impl PartitionLog {
         self.0.offset_at_time(time)
     }
 
-    /// The first record before offset `before` with a create time of at least `time`; `None` if there is none.
-    /// Producers set the create times, which can be in any order. To find only committed records, pass the high
-    /// watermark as `before`. Skips markers, and the records that `transactions` know as aborted. May block on the disk.
+    /// The first record in `offsets` with a create time of at least `time`; `None` if there is none.
+    /// Producers set the create times, which can be in any order. To find only committed records, end at the high
+    /// watermark. Skips markers, and the records that `transactions` know as aborted. May block on the disk.
     ///
     /// # Errors
     /// If a batch that may contain the record is damaged or cannot be read.
     pub fn offset_at_create_time(
         &self,
         time: Timestamp,
-        before: Offset,
+        offsets: Range<Offset>,
         transactions: &Transactions,
     ) -> Result<Option<TimestampedOffset>, ReadError> {
-        self.0.find_by_create_time(Wanted::AtOrAfter(time), before, transactions)
+        self.0.find_by_create_time(Wanted::AtOrAfter(time), offsets, transactions)
     }
 
-    /// The record with the greatest create time before offset `before`, the first one if there are several; `None` if
+    /// The record with the greatest create time in `offsets`, the first one if there are several; `None` if
     /// there are no records. Skips and blocks like [`PartitionLog::offset_at_create_time`].
     ///
     /// # Errors
     /// As for [`PartitionLog::offset_at_create_time`].
     pub fn max_create_time(
         &self,
-        before: Offset,
+        offsets: Range<Offset>,
         transactions: &Transactions,
     ) -> Result<Option<TimestampedOffset>, ReadError> {
-        self.0.find_by_create_time(Wanted::Latest, before, transactions)
+        self.0.find_by_create_time(Wanted::Latest, offsets, transactions)
     }
 
     /// Durably removes all entries after `last_kept` (`None`: all entries), then calls `done`. Appends are rejected

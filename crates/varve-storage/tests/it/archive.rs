@@ -351,8 +351,13 @@ fn the_tail_continues_after_an_import_whatever_the_power_does() {
             assert_eq!(all_batches(&log), [(10, 2)]);
             assert!(matches!(log.read(Offset::new(9), Offset::MAX, 1), Err(ReadError::Trimmed { .. })));
             assert_eq!(log.offset_at_time(Timestamp::new(0)).unwrap(), Some(Offset::new(10)));
-            let created =
-                log.offset_at_create_time(Timestamp::new(0), Offset::MAX, &Transactions::default()).unwrap();
+            let created = log
+                .offset_at_create_time(
+                    Timestamp::new(0),
+                    Offset::new(0)..Offset::MAX,
+                    &Transactions::default(),
+                )
+                .unwrap();
             assert_eq!(created.unwrap().offset, Offset::new(10));
             assert_eq!(log.segments()[1].base_offset, Offset::new(10));
             break;

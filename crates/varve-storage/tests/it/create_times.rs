@@ -41,11 +41,16 @@ fn record(offset: u64, time: i64, term: u64) -> Option<TimestampedOffset> {
 }
 
 fn find(log: &PartitionLog, time: i64, before: u64) -> Option<TimestampedOffset> {
-    log.offset_at_create_time(Timestamp::new(time), Offset::new(before), &Transactions::default()).unwrap()
+    log.offset_at_create_time(
+        Timestamp::new(time),
+        Offset::new(0)..Offset::new(before),
+        &Transactions::default(),
+    )
+    .unwrap()
 }
 
 fn latest(log: &PartitionLog, before: u64) -> Option<TimestampedOffset> {
-    log.max_create_time(Offset::new(before), &Transactions::default()).unwrap()
+    log.max_create_time(Offset::new(0)..Offset::new(before), &Transactions::default()).unwrap()
 }
 
 #[test]
@@ -148,10 +153,10 @@ fn damage_is_reported_if_it_may_contain_the_record() {
         let (storage, log) = world.open_log();
         let found = log.offset_at_create_time(
             Timestamp::new(index as i64 * 10),
-            Offset::MAX,
+            Offset::new(0)..Offset::MAX,
             &Transactions::default(),
         );
-        let latest = log.max_create_time(Offset::MAX, &Transactions::default()).unwrap();
+        let latest = log.max_create_time(Offset::new(0)..Offset::MAX, &Transactions::default()).unwrap();
         assert_eq!(latest, record(298, 995, 1), "other segments are not read");
         world.close(storage, log);
         found

@@ -139,7 +139,7 @@ fn check(storage: &varve_storage::Storage, log: &varve_storage::PartitionLog) {
     assert_eq!((log.damage(), log.last_log_id()), (None, Some(id(2, 8))));
     assert_eq!((log.tail_start(), log.next_offset()), (Offset::new(0), Offset::new(5)));
     assert_eq!(all_batches(log), [(0, 3), (3, 1), (4, 1)]);
-    let latest = log.max_create_time(Offset::MAX, &Transactions::default()).unwrap().unwrap();
+    let latest = log.max_create_time(Offset::new(0)..Offset::MAX, &Transactions::default()).unwrap().unwrap();
     assert_eq!((latest.offset, latest.create_time), (Offset::new(3), Timestamp::new(5)));
     assert_eq!(entries[7].body, "the last");
     assert_eq!(entries[2].body, *batch(2, 3, 0).into_bytes());

@@ -380,7 +380,7 @@ impl Run {
             let latest = searched.iter().max_by_key(|record| (record.create_time, Reverse(record.offset)));
             let before = Offset::new(before);
             assert_eq!(
-                log.max_create_time(before, &Transactions::default()).unwrap(),
+                log.max_create_time(Offset::new(0)..before, &Transactions::default()).unwrap(),
                 latest.copied(),
                 "before {before}"
             );
@@ -388,7 +388,9 @@ impl Run {
             for wanted in [0, last / 2, last, last + 1] {
                 let wanted = Timestamp::new(wanted);
                 let expected = searched.iter().find(|record| record.create_time >= wanted);
-                let found = log.offset_at_create_time(wanted, before, &Transactions::default()).unwrap();
+                let found = log
+                    .offset_at_create_time(wanted, Offset::new(0)..before, &Transactions::default())
+                    .unwrap();
                 assert_eq!(found, expected.copied(), "at {wanted} before {before}");
             }
         }
