@@ -32,6 +32,7 @@ const VERIFICATION_RETRY_INTERVAL: Duration = Duration::from_secs(15 * 60);
 ///
 /// One pass runs at a time, so that `limits` hold for the whole node. Each round starts with the partition that has the
 /// most uncompacted bytes, and gives each partition one pass, so that a busy partition cannot starve the others.
+/// It then tidies for about one interval. The next round continues with the remaining partitions.
 pub(crate) async fn compact_partitions(
     this: NodeId,
     topics: LocalTopics,
@@ -45,6 +46,7 @@ pub(crate) async fn compact_partitions(
     let tidying = failing.backoff(Work::Tidying, every);
     let mut rounds = interval(every);
     rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut untidied = None;
     loop {
         rounds.tick().await;
         for id in compaction.round(compacted_by_dirty_bytes(this, &topics)) {
@@ -56,8 +58,10 @@ pub(crate) async fn compact_partitions(
                 note_outcome("compact", &target, outcome, &compaction, &counters);
             }
         }
-        let ids = led(this, &topics).map(|(target, _)| target.id()).collect();
-        for id in tidying.round(ids) {
+        let led_ids = || led(this, &topics).map(|(target, _)| target.id()).collect();
+        let mut ids = untidied.take().unwrap_or_else(|| tidying.round(led_ids()));
+        let began = Instant::now();
+        while let Some(id) = ids.next() {
             if let Some((target, replica)) = topics.open_replica(id) {
                 let outcome = replica.tidy_archive(&target.topic.settings.compaction, &limits).await;
                 note_outcome(
@@ -67,6 +71,10 @@ pub(crate) async fn compact_partitions(
                     &tidying,
                     &counters,
                 );
+            }
+            if began.elapsed() > every {
+                untidied = Some(ids);
+                break;
             }
         }
     }
