@@ -15,8 +15,8 @@ use varve_storage::{self as storage, ArchiveError, NewFile, PartitionLog, Stored
 use varve_types::{Offset, Timestamp};
 
 /// The longest time for which deleted records stay on the disks because they share a segment or a file with others.
-/// The maximum compaction lag of a topic can shorten it.
-const ERASURE_LAG_MAX: Duration = Duration::from_secs(3600);
+/// The maximum compaction lag of a topic can shorten it. Steady trims cause two rewrites of a file in this time.
+const ERASURE_LAG_MAX: Duration = Duration::from_secs(24 * 3600);
 
 /// The result of a complete pass.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,7 +68,7 @@ impl Partition {
     ///
     /// - It merges small files, such as those that branches leave.
     /// - It erases trimmed and compacted records that share a segment or a local file with others. It copies the others
-    ///   to a new file, so that all replicas delete the old one. This begins within an hour of the deletion, or within
+    ///   to a new file, so that all replicas delete the old one. This begins within a day of the deletion, or within
     ///   the maximum lag of `policy`.
     ///
     /// # Errors
