@@ -81,38 +81,45 @@ impl Partition {
         let group = self.group();
         let (manifest, log_start) = group.applied_archive();
         let tail_end = self.due_erasure(&manifest, log_start, policy);
-        if tail_end.is_none() && Pass::merge(&manifest, group.id(), log_start, limits).is_none() {
-            return Ok(None);
-        }
-        let tidying = async |turn: ManifestTurn| {
-            let result = self.merge_and_erase(&turn, log_start, tail_end, limits).await;
-            result.map(Some).map_err(|error| self.pass_error(&turn, error))
+        let plan_merge = || Pass::merge(&self.manifest(), group.id(), log_start, limits);
+        let merging = async |turn: ManifestTurn| {
+            let Some(pass) = plan_merge() else { return Ok(None) };
+            let result = run_pass(group, &turn, pass).await;
+            result.map(|(_, bytes)| Some(bytes)).map_err(|error| self.pass_error(&turn, error))
         };
-        group.in_background(tidying).await
+        // A failed merge must not prevent the erasure. Each has its own turn, because a failure can leave a change pending.
+        let merged = if plan_merge().is_some() { group.in_background(merging).await } else { Ok(None) };
+        let mut erased = None;
+        if let Some(tail_end) = tail_end {
+            let erasing = async |turn: ManifestTurn| {
+                let result = self.erase(&turn, log_start, tail_end, limits).await;
+                result.map(Some).map_err(|error| self.pass_error(&turn, error))
+            };
+            erased = group.in_background(erasing).await?;
+        }
+        let bytes_processed = merged?.into_iter().chain(erased).reduce(u64::saturating_add);
+        let archive_bytes = self.manifest().size_bytes();
+        Ok(bytes_processed.map(|bytes_processed| Compacted { bytes_processed, archive_bytes }))
     }
 
-    async fn merge_and_erase(
+    /// Runs the passes of an erasure. Returns the bytes that they have read and written.
+    async fn erase(
         &self,
         turn: &ManifestTurn,
         log_start: Offset,
-        tail_end: Option<Offset>,
+        tail_end: Offset,
         limits: &CompactionLimits,
-    ) -> Result<Compacted, ArchiveWorkError> {
+    ) -> Result<u64, ArchiveWorkError> {
         let group = self.group();
         let mut bytes_processed = 0;
-        if let Some(pass) = Pass::merge(&self.manifest(), group.id(), log_start, limits) {
+        while let Some(pass) = Pass::erase(&self.manifest(), group.id(), log_start, tail_end, limits) {
             bytes_processed += run_pass(group, turn, pass).await?.1;
         }
-        if let Some(tail_end) = tail_end {
-            while let Some(pass) = Pass::erase(&self.manifest(), group.id(), log_start, tail_end, limits) {
-                bytes_processed += run_pass(group, turn, pass).await?.1;
-            }
-            if group.archive_end().max(log_start) < tail_end {
-                return Err(ArchiveWorkError::TooManyFiles);
-            }
-            *self.pending_erasure() = None;
+        if group.archive_end().max(log_start) < tail_end {
+            return Err(ArchiveWorkError::TooManyFiles);
         }
-        Ok(Compacted { bytes_processed, archive_bytes: self.manifest().size_bytes() })
+        *self.pending_erasure() = None;
+        Ok(bytes_processed)
     }
 
     /// If deleted records have waited long enough, returns the offset up to which their erasure copies the tail.

@@ -12,8 +12,8 @@ use varve_env::ManualClock;
 use varve_env::disk::{Disk, FaultyDisk};
 use varve_env::store::{MemoryStores, ObjectStore, StoreFaults, StoreUrl, Stores};
 use varve_replica::{
-    ArchiveWorkError, ArchivedLog, CompactionLimits, FileStores, Isolation, LEASE_TIME, LeaseOwner, Mark,
-    MarkedLog, Newest, Partition, PlacePolicy, ReadError, Start,
+    ArchiveWorkError, ArchivedLog, CompactionLimits, CompactionPolicy, FileStores, Isolation, LEASE_TIME,
+    LeaseOwner, Mark, MarkedLog, Newest, Partition, PlacePolicy, ReadError, Start,
 };
 use varve_storage::BoundedRead;
 use varve_types::{Limits, NodeId, Offset, Timestamp};
@@ -519,6 +519,31 @@ async fn the_small_files_of_branches_are_merged_before_they_move_to_the_store() 
     }
     assert_eq!(leader.status().archive.size_bytes, 0);
     scenario.assert_all_read(&scenario.model).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lost_small_file_does_not_prevent_the_erasure_of_another() {
+    let mut scenario = Scenario::new(1).await;
+    for _ in 0..12 {
+        scenario.append(vec![("key".to_owned(), false); 2]).await;
+        scenario.archive(None).await;
+    }
+    scenario.assert_all_read(&scenario.model).await;
+    let files = archive_files(&scenario.cluster.nodes[&NodeId::new(1)].disk);
+    for node in [1, 2, 3].map(NodeId::new) {
+        // So that it cannot fetch the file from the nodes that still have it.
+        scenario.cluster.network.isolate(node);
+        let disk = scenario.cluster.cut_power(node).await;
+        disk.remove_file(&files[5]).unwrap();
+        scenario.cluster.start(node, disk).await;
+    }
+    scenario.cluster.network.heal();
+    let leader = scenario.leader().await;
+    let disk = &scenario.cluster.nodes[&scenario.cluster.leader().await].disk;
+    within(leader.trim(Offset::new(1))).await.unwrap();
+    let policy = CompactionPolicy { max_lag_ms: 0, ..POLICY };
+    within(leader.tidy_archive(&policy, &CompactionLimits::default())).await.unwrap_err();
+    until("the trimmed file is deleted", || (!archive_files(disk).contains(&files[0])).then_some(())).await;
 }
 
 #[tokio::test(start_paused = true)]
