@@ -43,7 +43,7 @@ impl Partition {
     /// cancelled.
     ///
     /// # Errors
-    /// If the pass ends early. Nothing is lost then.
+    /// If other work is changing the archive, or the pass ends early. Nothing is lost then.
     pub async fn compact(
         &self,
         policy: &CompactionPolicy,
@@ -64,7 +64,7 @@ impl Partition {
     }
 
     /// If this replica leads, does the work on the archive that any topic can need. Call it regularly. Returns `None`
-    /// if nothing is due, and whenever [`Partition::move_file`] would have to wait. May be cancelled.
+    /// if nothing is due, and while the replicas change. May be cancelled.
     ///
     /// - It merges small files, such as those that branches leave.
     /// - It erases trimmed and compacted records that share a segment or a local file with others. It copies the others
@@ -72,7 +72,7 @@ impl Partition {
     ///   the maximum lag of `policy`.
     ///
     /// # Errors
-    /// If a pass ends early. Nothing is lost then.
+    /// If other work is changing the archive, or a pass ends early. Nothing is lost then.
     pub async fn tidy_archive(
         &self,
         policy: &CompactionPolicy,

@@ -266,6 +266,9 @@ pub enum ArchiveWorkError {
     /// The leader, the members or the manifest have changed, or a trim has deleted the records.
     #[error("the leader, the replicas or the files of the partition have changed meanwhile")]
     Interrupted,
+    /// Background work has not begun, because other work is changing the archive. It may still be due.
+    #[error("other work is changing the files of the partition")]
+    Busy,
     /// This replica does not lead.
     #[error("this replica is not the leader")]
     NotLeader {
@@ -312,6 +315,9 @@ impl ArchiveWorkError {
     /// Whether this happens in normal operation, and needs no attention.
     #[must_use]
     pub fn is_interruption(&self) -> bool {
-        matches!(self, Self::Interrupted | Self::NotLeader { .. } | Self::Archive(ArchiveError::Closed))
+        matches!(
+            self,
+            Self::Interrupted | Self::Busy | Self::NotLeader { .. } | Self::Archive(ArchiveError::Closed)
+        )
     }
 }

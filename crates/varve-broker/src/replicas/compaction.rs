@@ -133,6 +133,7 @@ fn note_outcome(
             backoff.succeeded(target.id());
             counters.count(PassResult::Completed { bytes_processed });
         }
+        Err(ArchiveWorkError::Busy) => {}
         Err(error) if error.is_interruption() => {
             tracing::debug!(%topic, partition, action, %error, "a pass was interrupted");
             counters.count(PassResult::Interrupted);

@@ -155,12 +155,13 @@ impl RaftGroup {
         if confirmed.is_ok() && self.leading() == Some(term) { Ok(term) } else { Err(not_leader()) }
     }
 
-    /// Runs work that changes the manifest, as long as this replica leads. Returns `None` if it cannot begin now.
+    /// Runs work that changes the manifest, as long as this replica leads. Returns `None` if it has no
+    /// [turn](Self::begin_manifest_changes), and [`ArchiveWorkError::Busy`] while other such work runs.
     pub(crate) async fn in_background<T, Work: Future<Output = Result<Option<T>, ArchiveWorkError>>>(
         self: &Arc<Self>,
         work: impl FnOnce(ManifestTurn) -> Work,
     ) -> Result<Option<T>, ArchiveWorkError> {
-        let Ok(_builder) = self.archive_work.builder.try_lock() else { return Ok(None) };
+        let Ok(_builder) = self.archive_work.builder.try_lock() else { return Err(ArchiveWorkError::Busy) };
         let Some(turn) = self.begin_manifest_changes().await? else { return Ok(None) };
         let term = turn.term;
         tokio::select! {

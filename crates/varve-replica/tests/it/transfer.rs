@@ -422,6 +422,8 @@ async fn a_branch_does_not_interrupt_compaction() {
     scenario.cluster.nodes.values().for_each(|node| node.peers.set_archive_rate(100_000));
     let (_, pass) = scenario.begin_pass().await;
     until("the pass has begun", || leader.status().archive.pass_progress).await;
+    let moved = within(leader.move_file(&PlacePolicy::Keep)).await;
+    assert!(matches!(moved, Err(ArchiveWorkError::Busy)), "{moved:?}");
     scenario.archive(None).await;
     within(pass).await.unwrap().unwrap().unwrap();
 
