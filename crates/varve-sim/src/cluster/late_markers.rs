@@ -35,7 +35,11 @@ pub(super) async fn run(node: &Node, plan: &Plan, journal: &Journal, entropy: &d
                 high_watermark: progress.high_watermark.get(),
                 last_stable_offset: progress.last_stable_offset.get(),
             };
-            journal.with_partition(partition, |history| history.states.push(ends));
+            // A replica that begins after trimmed segments knows its log start before it has applied the trim. Its last stable
+            // offset is then raised to the log start, so it does not only depend on the log below the high watermark.
+            if ends.last_stable_offset == 0 || progress.last_stable_offset != progress.log_start_offset {
+                journal.with_partition(partition, |history| history.states.push(ends));
+            }
             if replica.has_many_aborts() {
                 journal.count(Counter::AbortLimits);
             }

@@ -147,7 +147,9 @@ async fn unfinished_work(load: &Load, client: &Client) -> Result<Option<String>,
             let Some(archive) = &partition.archive else { continue };
             // A pass is due at the latest when half of the bytes are dirty. The active segment may not be cleanable yet.
             let is_dirty = archive.dirty_bytes > archive.size_bytes + topic.segment_bytes;
-            let is_local = partition.size_bytes > Some(LOCAL_SEGMENTS_MAX * topic.segment_bytes);
+            // An archive file only moves when the local retention has passed all its records.
+            let is_local =
+                partition.size_bytes > Some(archive.size_bytes + LOCAL_SEGMENTS_MAX * topic.segment_bytes);
             if (topic.compaction.is_some() && is_dirty) || (topic.remote.is_some() && is_local) {
                 return Ok(Some(format!("compact or move the records of {}: {partition:?}", topic.name)));
             }
