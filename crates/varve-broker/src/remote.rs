@@ -20,8 +20,8 @@ use futures::future::{join_all, try_join_all};
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use tokio::time::{sleep, timeout};
 use varve_authz::{Action, Object};
-use varve_controller::{ClusterStore, Command};
-use varve_env::store::{ObjectStore, StoreError, StoreErrorKind, StoreUrl};
+use varve_controller::{ClusterStore, Command, NodeState};
+use varve_env::store::{ObjectStore, StoreError, StoreErrorKind, StoreKind, StoreUrl};
 use varve_replica::{FileEntry, Place, upload_of_key};
 use varve_types::{ApiError, NodeId, Reason, Timestamp};
 
@@ -66,6 +66,9 @@ pub enum StoreAccess {
     /// Write, read, list and delete objects.
     Write,
 }
+
+/// For each server that has answered, whether it can use a store.
+type StoreTrials = BTreeMap<NodeId, Result<(), ApiError>>;
 
 impl Broker {
     /// Sets the store for topics with remote storage, or removes it. The present address replaces a lost identity.
@@ -185,18 +188,21 @@ impl Broker {
     }
 
     /// Tries a store from every server that answers. For [`StoreAccess::Write`], each one also reads an object that this server
-    /// has written, so that a directory that is not shared is noticed. The caller must have authorized the request.
+    /// has written, so that a directory that is not shared is noticed. For that, at least one other server must answer. The
+    /// caller must have authorized the request.
     ///
     /// # Errors
     /// `STORE_REJECTED` or `STORE_UNAVAILABLE`. The message names the servers that have failed, and why.
     pub async fn try_store(&self, url: &StoreUrl, access: StoreAccess) -> Result<(), ApiError> {
-        let failures = match &access {
+        let answers = match &access {
             StoreAccess::Read { key } => self.try_everywhere(url, key, &access).await,
             StoreAccess::Write => {
                 let tried = self.try_writes(url).await;
-                tried.unwrap_or_else(|error| BTreeMap::from([(self.view.this(), error)]))
+                tried.unwrap_or_else(|error| BTreeMap::from([(self.view.this(), Err(error))]))
             }
         };
+        let failures: BTreeMap<_, _> =
+            answers.into_iter().filter_map(|(node, answer)| Some((node, answer.err()?))).collect();
         if failures.is_empty() {
             return Ok(());
         }
@@ -205,25 +211,24 @@ impl Broker {
         Err(ApiError::new(reason, describe_failures(&self.view.state(), &failures)))
     }
 
-    /// Returns the errors of the servers, or fails if this one cannot write.
-    async fn try_writes(&self, url: &StoreUrl) -> Result<BTreeMap<NodeId, ApiError>, ApiError> {
+    /// Fails if this server cannot write, or cannot tell whether it has a directory of its own.
+    async fn try_writes(&self, url: &StoreUrl) -> Result<StoreTrials, ApiError> {
         let store = self.stores.open(url).map_err(store_error)?;
         let key = format!("{PROBES}/{:016x}", self.env.entropy.next_u64());
         in_time(url, store.put_verified(&key, probe_body())).await.map_err(store_error)?;
-        let failures = self.try_everywhere(url, &key, &StoreAccess::Write).await;
+        let answers = self.try_everywhere(url, &key, &StoreAccess::Write).await;
         // Each server has tried a deletion, so a failure here only leaves a few bytes.
         drop(in_time(url, store.delete(&key)).await);
-        Ok(failures)
+        let servers = self.view.state().nodes().filter(|node| node.state != NodeState::Lost).count();
+        if url.kind() == StoreKind::Directory && servers > 1 && answers.len() == 1 {
+            let message = format!("no other server confirms that {url} is shared: start one, and try again");
+            return Err(ApiError::new(Reason::StoreUnavailable, message));
+        }
+        Ok(answers)
     }
 
-    /// Lets each live server read the object `key`. With [`StoreAccess::Write`], it also writes one next to it. Returns
-    /// the errors.
-    async fn try_everywhere(
-        &self,
-        url: &StoreUrl,
-        key: &str,
-        access: &StoreAccess,
-    ) -> BTreeMap<NodeId, ApiError> {
+    /// Lets each live server read the object `key`. With [`StoreAccess::Write`], it also writes one next to it.
+    async fn try_everywhere(&self, url: &StoreUrl, key: &str, access: &StoreAccess) -> StoreTrials {
         let try_on = |node: NodeId| async move {
             let write = (*access == StoreAccess::Write).then(|| format!("{key}-{node}"));
             let tried = if node == self.view.this() {
@@ -236,7 +241,10 @@ impl Broker {
             // Any other error is from a server that is starting, stopping or unreachable, and says nothing about the store.
             let is_of_store =
                 |error: &ApiError| matches!(error.reason, Reason::StoreRejected | Reason::StoreUnavailable);
-            tried.err().filter(is_of_store).map(|error| (node, error))
+            match tried {
+                Err(error) if !is_of_store(&error) => None,
+                answer => Some((node, answer)),
+            }
         };
         let mut nodes = self.view.alive();
         nodes.retain(|node| self.view.state().node(*node).is_some());
@@ -511,7 +519,7 @@ mod tests {
     use varve_env::store::{StoreFaults, Stores};
 
     use super::*;
-    use crate::test_cluster::{CLUSTER_ID, TestCluster, anyone, until, within};
+    use crate::test_cluster::{CLUSTER_ID, TestCluster, anyone, register, until, within};
 
     const AGE: Duration = Duration::from_millis(100);
 
@@ -563,6 +571,19 @@ mod tests {
         assert_eq!(unshared.unwrap_err().reason, Reason::StoreRejected);
         within(broker.set_store(&anyone(), Some(url.clone()))).await.unwrap();
         assert_eq!(broker.view.state().store(), Some(url.as_str()));
+    }
+
+    /// It would write a backup to its own disk if it lacked the mount, and led all partitions.
+    #[tokio::test]
+    async fn server_does_not_write_to_a_directory_while_no_other_one_answers() {
+        let cluster = TestCluster::start(1).await;
+        let broker = cluster.any();
+        within(broker.view.metadata.propose(register("node-2"))).await.unwrap().unwrap();
+        let write =
+            async |url: &str| within(broker.try_store(&url.parse().unwrap(), StoreAccess::Write)).await;
+        let error = write("/mnt/backups").await.unwrap_err();
+        assert!(error.message.contains("no other server confirms that"), "{error}");
+        write("s3://bucket/backups").await.unwrap();
     }
 
     /// A cluster with a store, and its directory there.
