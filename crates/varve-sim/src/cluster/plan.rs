@@ -38,8 +38,8 @@ pub(super) const TRANSACTION_PARTITIONS: [TopicPartition; 3] = [
 
 /// The cluster's store.
 pub(super) const REMOTE_STORE: &str = "s3://remote/log";
-/// The store for backups.
-pub(super) const BACKUP_STORE: &str = "s3://backups/cluster";
+/// The store for backups. A directory, because a server can lack its mount.
+pub(super) const BACKUP_STORE: &str = "/mnt/backups";
 
 /// A topic of the run.
 #[derive(Clone, Copy, Debug)]
