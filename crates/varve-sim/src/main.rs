@@ -13,7 +13,7 @@ use varve_sim::SyncMode;
 #[derive(Debug, Parser)]
 #[command(name = "varve-sim", version)]
 pub(crate) struct Args {
-    /// Number of seeds to run. 16 or more must together reach each feature, limit and fault.
+    /// Number of seeds to run. From 16 on, they must together reach each feature, limit and fault; the rare ones from 100 on.
     #[arg(long, default_value_t = 50)]
     seeds: u64,
     /// First seed.

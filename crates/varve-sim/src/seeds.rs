@@ -16,8 +16,6 @@ use varve_sim::cluster::{self, Options, Progress, Report, Totals};
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Exit code of a process after a panic.
 const PANICKED: i32 = 101;
-/// This many seeds must reach each feature, limit and fault. Otherwise the simulation has stopped to test it.
-const SEEDS_FOR_COVERAGE: u64 = 16;
 /// Limit of output lines shown for a failed process.
 const LINES_SHOWN: usize = 12;
 
@@ -125,11 +123,11 @@ pub(crate) fn run_all(args: &Args) -> bool {
     let mut sum = sum.into_inner().unwrap_or_else(PoisonError::into_inner);
     sum.failed.sort_unstable();
     print_summary(args, &sum, began.elapsed());
-    let unreached: Vec<_> = sum.totals.unreached().map(|counter| counter.to_string()).collect();
+    let unreached: Vec<_> = sum.totals.unreached(args.seeds).map(|counter| counter.to_string()).collect();
     if !unreached.is_empty() {
         println!("never reached: {}", unreached.join(", "));
     }
-    sum.failed.is_empty() && (unreached.is_empty() || args.seeds < SEEDS_FOR_COVERAGE)
+    sum.failed.is_empty() && unreached.is_empty()
 }
 
 impl Summary {

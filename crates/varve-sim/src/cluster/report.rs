@@ -95,6 +95,20 @@ pub enum Counter {
     OtherFaults,
 }
 
+impl Counter {
+    /// The number of seeds that reach it, whichever they are. Each change of the code changes what a seed does.
+    fn seeds_needed(self) -> u64 {
+        match self {
+            Self::UnknownOutcomes
+            | Self::PrunedBackups
+            | Self::RestoresDuringFaults
+            | Self::Stops
+            | Self::FailedSyncs => 100,
+            _ => 16,
+        }
+    }
+}
+
 impl fmt::Display for Counter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let value = self.to_possible_value().expect("no variant is skipped");
@@ -120,9 +134,10 @@ impl Totals {
         }
     }
 
-    /// The counters that are 0.
-    pub fn unreached(&self) -> impl Iterator<Item = Counter> {
-        Counter::value_variants().iter().copied().filter(|counter| self.get(*counter) == 0)
+    /// The counters that are 0, although this many seeds should have reached them.
+    pub fn unreached(&self, seeds: u64) -> impl Iterator<Item = Counter> {
+        let all = Counter::value_variants().iter().copied();
+        all.filter(move |counter| self.get(*counter) == 0 && seeds >= counter.seeds_needed())
     }
 
     pub(super) fn raise(&mut self, counter: Counter, count: u64) {
@@ -137,5 +152,22 @@ impl fmt::Display for Totals {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let counts: Vec<_> = self.0.iter().map(|(counter, count)| format!("{count} {counter}")).collect();
         f.write_str(&counts.join(", "))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn more_seeds_must_reach_more() {
+        let mut totals = Totals::default();
+        for counter in Counter::value_variants() {
+            totals.raise(*counter, u64::from(![Counter::Commits, Counter::Stops].contains(counter)));
+        }
+        let unreached = |seeds| totals.unreached(seeds).collect::<Vec<_>>();
+        assert_eq!(unreached(3), []);
+        assert_eq!(unreached(16), [Counter::Commits]);
+        assert_eq!(unreached(100), [Counter::Commits, Counter::Stops]);
     }
 }
