@@ -43,7 +43,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 impl Broker {
     /// Backs up the cluster: topics with their records, users, the policy, and the offsets of consumer groups. Uploads
     /// only what the store lacks, and reads all of that back. A run that fails or is dropped leaves no backup, and the
-    /// next one reuses its files. Records and offsets are those of one [`Cut`].
+    /// next one reuses its files. Records and offsets are those of one cut.
     ///
     /// A topic that fails is left out, and is in [`BackupCreated::failures`]. Only a backup with all topics becomes the
     /// cluster's last backup.
